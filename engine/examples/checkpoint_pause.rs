@@ -99,7 +99,9 @@ fn open(dir: &Path) -> Result<Shard, Box<dyn Error>> {
 impl EntryApplier {
     fn apply(&mut self, commands: &[Command]) -> Result<Duration, Box<dyn Error>> {
         let mut entry = EntryBuilder::new(STAMP_MS + self.next_index);
-        commands.iter().try_for_each(|command| entry.push(command))?;
+        for command in commands {
+            entry.push(command)?;
+        }
         let payload = EntryPayload::Commands(entry.finish());
         let at = LogId::new(1, self.next_index);
         self.next_index += 1;

@@ -44,9 +44,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         );
         println!("round {round}: refused after {} messages, {waiting} are stored", next - before);
         for mailbox in 0..MAILBOXES - 1 {
-            match mailbox % 2 {
-                0 => drop(store.ack(&device(mailbox), u64::MAX)?),
-                _ => drop(store.purge(&device(mailbox), "the disk is full")?),
+            if mailbox % 2 == 0 {
+                store.ack(&device(mailbox), u64::MAX)?;
+            } else {
+                store.purge(&device(mailbox), "the disk is full")?;
             }
         }
         free_space(&store)?;

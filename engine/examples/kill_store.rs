@@ -10,7 +10,7 @@
 //! ```
 //! Each thread has its own user and makes one call at a time. So a kill leaves at most one call per
 //! thread with an unknown outcome. This program tests the death of a process. Power cuts are
-//! simulated by `tests/crash.rs`.
+//! simulated by `tests/engine/crash.rs`.
 
 use std::{
     collections::BTreeMap,
@@ -190,7 +190,10 @@ fn record_line(expected: &mut [ExpectedUser], line: &str) -> Option<()> {
     let mut number = || words.next()?.parse::<u64>().ok();
     match what {
         "claim?" => user.is_claiming = true,
-        "claim!" => (user.is_claiming, user.epoch) = (false, number()?),
+        "claim!" => {
+            user.epoch = number()?;
+            user.is_claiming = false;
+        }
         "ack?" => user.acking = Some(number()?),
         "ack!" => {
             let seq = number()?;
@@ -239,7 +242,8 @@ fn check_user(store: &Store, thread: u64, expected: &mut ExpectedUser) -> Result
     {
         expected.messages.retain(|waiting, _| *waiting > seq);
     }
-    if let Some((seq, number)) = found.last_key_value().filter(|(_, number)| Some(**number) == sent)
+    if let Some((seq, number)) = found.last_key_value()
+        && Some(*number) == sent
     {
         expected.messages.insert(*seq, *number);
     }

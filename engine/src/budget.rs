@@ -10,7 +10,6 @@
 //! Pauses never change a result, so replicas with different budgets stay equal.
 
 mod job;
-mod load;
 #[cfg(test)]
 mod tests;
 
@@ -26,9 +25,11 @@ use std::{
 
 use parking_lot::Mutex;
 
-use self::load::{ClientLoad, LoadMeter};
 use crate::{
-    limits::{BACKGROUND_PAUSE_MAX, EXPIRY_HOLD, WATCHER_LAG_MAX},
+    limits::{
+        BACKGROUND_PAUSE_FACTOR, BACKGROUND_PAUSE_MAX, COUNTED_CLIENT_US_MAX, EXPIRY_HOLD,
+        LOAD_PERIOD, WATCHER_LAG_MAX,
+    },
     os::monotonic_time,
 };
 
@@ -187,6 +188,38 @@ impl BackgroundBudget {
         schedule.last_pause_ends_at = schedule.last_pause_ends_at.max(now) + pause;
         schedule.last_pause_ends_at - now
     }
+
+    /// Drops the chore if there is no thread or no room for it.
+    pub(crate) fn queue_chore(self: &Arc<Self>, chore: Chore) {
+        let mut queue = self.chores.0.lock();
+        if queue.is_none() {
+            let budget = Arc::clone(self);
+            let thread = std::thread::Builder::new().name("chores".into());
+            if thread.spawn(move || budget.run_chores()).is_ok() {
+                *queue = Some(VecDeque::new());
+            }
+        }
+        if let Some(chores) = queue.as_mut()
+            && chores.len() < QUEUED_CHORES_MAX
+        {
+            chores.push_back(chore);
+        }
+    }
+
+    fn run_chores(self: Arc<Self>) {
+        while let Some(chore) = self.chores.take_next() {
+            chore(&self);
+        }
+    }
+
+    /// True while a backlog of expired values should wait for a watcher.
+    pub(crate) fn is_expiry_held(&self) -> bool {
+        self.is_expiry_held_at(monotonic_time())
+    }
+
+    fn is_expiry_held_at(&self, now: Duration) -> bool {
+        now < Duration::from_millis(self.expiry_held_until_ms.load(Relaxed))
+    }
 }
 
 /// From [`BackgroundBudget::hurry`].
@@ -221,31 +254,6 @@ impl ChoreQueue {
     }
 }
 
-impl BackgroundBudget {
-    /// Drops the chore if there is no thread or no room for it.
-    pub(crate) fn queue_chore(self: &Arc<Self>, chore: Chore) {
-        let mut queue = self.chores.0.lock();
-        if queue.is_none() {
-            let budget = Arc::clone(self);
-            let thread = std::thread::Builder::new().name("chores".into());
-            if thread.spawn(move || budget.run_chores()).is_ok() {
-                *queue = Some(VecDeque::new());
-            }
-        }
-        if let Some(chores) = queue.as_mut()
-            && chores.len() < QUEUED_CHORES_MAX
-        {
-            chores.push_back(chore);
-        }
-    }
-
-    fn run_chores(self: Arc<Self>) {
-        while let Some(chore) = self.chores.take_next() {
-            chore(&self);
-        }
-    }
-}
-
 /// Lets a backlog of expired values wait for a watcher that is far behind, but keeps reading.
 ///
 /// Each read of such a watcher holds the backlog for a moment. So a watcher that has stopped holds
@@ -274,13 +282,73 @@ impl WatcherLag {
     }
 }
 
-impl BackgroundBudget {
-    /// True while a backlog of expired values should wait for a watcher.
-    pub(crate) fn is_expiry_held(&self) -> bool {
-        self.is_expiry_held_at(monotonic_time())
+/// The share of the time in which background work would be in the way of a client.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct ClientLoad {
+    percent: u32,
+}
+
+impl ClientLoad {
+    const NONE: Self = Self { percent: 0 };
+    const HALF: Self = Self { percent: 50 };
+    const FULL: Self = Self { percent: 100 };
+
+    fn over_period(client_us: u64, period: Duration) -> Self {
+        if client_us >= COUNTED_CLIENT_US_MAX {
+            return Self::FULL;
+        }
+        let percent = u128::from(client_us) * 100 / period.as_micros();
+        Self { percent: percent.min(100) as u32 }
     }
 
-    fn is_expiry_held_at(&self, now: Duration) -> bool {
-        now < Duration::from_millis(self.expiry_held_until_ms.load(Relaxed))
+    /// The pause after a piece. The pauses' share of the time is proportional to the load.
+    fn scale_pause(self, piece: Duration) -> Duration {
+        let paused = BACKGROUND_PAUSE_FACTOR * self.percent;
+        let whole = (BACKGROUND_PAUSE_FACTOR + 1) * 100;
+        piece.saturating_mul(paused) / (whole - paused)
+    }
+
+    /// The size of a piece: `min` at full load. It doubles in even steps as the load falls, up to `max`.
+    fn scale_piece(self, min: u64, max: u64) -> u64 {
+        let doublings = max.checked_div(min).and_then(u64::checked_ilog2).unwrap_or(0);
+        min << (doublings * (100 - self.percent) / 100)
+    }
+}
+
+/// Measures the load. Clients only add to a counter, so that they read no clock.
+#[derive(Debug, Default)]
+struct LoadMeter {
+    /// The time that the calls of the current period count for.
+    client_us: AtomicU64,
+    /// The lock is held for one calculation.
+    last_period: Mutex<LoadPeriod>,
+}
+
+#[derive(Debug, Default)]
+struct LoadPeriod {
+    /// A monotonic time.
+    ended_at: Duration,
+    load: ClientLoad,
+}
+
+impl LoadMeter {
+    #[inline]
+    fn add(&self, client_us: u64) {
+        // An addition for each call would move the counter between the caches of the cores.
+        if self.client_us.load(Relaxed) < COUNTED_CLIENT_US_MAX {
+            self.client_us.fetch_add(client_us, Relaxed);
+        }
+    }
+
+    /// The load of the last period, or of the current one if that is already higher. So a burst counts
+    /// at once, and a short gap changes nothing.
+    fn measure(&self, now: Duration) -> ClientLoad {
+        let mut last = self.last_period.lock();
+        let period = now.saturating_sub(last.ended_at);
+        if period >= LOAD_PERIOD {
+            last.load = ClientLoad::over_period(self.client_us.swap(0, Relaxed), period);
+            last.ended_at = now;
+        }
+        last.load.max(ClientLoad::over_period(self.client_us.load(Relaxed), LOAD_PERIOD))
     }
 }

@@ -229,7 +229,9 @@ impl CellMap {
         let flag = flag | self.key_routing.to_flag(HAS_HASH_TAGS);
         out.put_slice(&[self.own, self.phase as u8 | flag]);
         put_count(out, self.cells.len());
-        self.cells.iter().for_each(|cell| cell.encode(out));
+        for cell in &self.cells {
+            cell.encode(out);
+        }
         put_count(out, self.shards.len());
         for owner in &self.shards {
             out.put_u8(owner.cell);

@@ -328,7 +328,9 @@ pub fn put_count(out: &mut BytesMut, count: usize) {
 /// Appends a count, and each text with a length of 16 bits.
 pub fn put_strings(out: &mut BytesMut, texts: &[String]) {
     put_count(out, texts.len());
-    texts.iter().for_each(|text| put_bytes_with_u16_len(out, text.as_bytes()));
+    for text in texts {
+        put_bytes_with_u16_len(out, text.as_bytes());
+    }
 }
 
 #[cfg(test)]

@@ -35,8 +35,7 @@ use crate::{
     limits::HURRIED_DISK_PIECE_BYTES,
 };
 
-pub(crate) use read_only::ReadOnlyFiles;
-pub(crate) use read_only::{UnlockedFiles, is_file_reused};
+pub(crate) use read_only::{ReadOnlyFiles, UnlockedFiles, is_file_reused};
 pub use real::RealFiles;
 
 #[allow(deprecated)]

@@ -103,6 +103,8 @@ fn remove_and_free(
     if !paths.is_empty() {
         files.sync_dir(dir)?;
     }
-    held.into_iter().for_each(|file| budget.free_later(file));
+    for file in held {
+        budget.free_later(file);
+    }
     Ok(())
 }

@@ -28,7 +28,6 @@ mod formats;
 #[cfg(feature = "serde")]
 mod json;
 mod maintenance;
-mod memory_limit;
 mod open;
 mod process;
 mod scope;

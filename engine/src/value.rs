@@ -17,9 +17,8 @@ pub(crate) use block::{
     BlockCell, BlockRef, EpochGuard, NAME_BYTES_MAX, RecordBlock, SIZE_CLASSES,
 };
 pub use fields::Fields;
-pub(crate) use key::NameRange;
-pub(crate) use key::bucket_of_name;
 pub use key::{KeyRouting, ValueKey, ValueLimitError};
+pub(crate) use key::{NameRange, bucket_of_name};
 pub(crate) use record::{FileLocation, NEVER, RecordSize, ValueRecord};
 pub use sorted_set::SortedSet;
 

@@ -157,7 +157,9 @@ impl AccessCommand {
             }
             Self::Charge(charge) => {
                 out.put_u8(CHARGE);
-                charge.costs_ns.iter().for_each(|cost| put_varint(out, *cost));
+                for cost in &charge.costs_ns {
+                    put_varint(out, *cost);
+                }
                 put_count(out, charge.recipients.len());
                 for (user, has_written) in &charge.recipients {
                     put_bytes_with_u8_len(out, user);

@@ -163,7 +163,9 @@ impl SetListedDevices {
 
 pub(crate) fn encode_device_numbers(out: &mut BytesMut, numbers: &[u16]) {
     out.put_u16_le(u16::try_from(numbers.len()).unwrap_or(u16::MAX));
-    numbers.iter().for_each(|number| out.put_u16_le(*number));
+    for number in numbers {
+        out.put_u16_le(*number);
+    }
 }
 
 pub(crate) fn decode_device_numbers(reader: &mut ByteReader) -> Result<Vec<u16>, DecodeError> {

@@ -36,9 +36,13 @@ impl PlacementIntent {
         out.put_u8(self.is_rebalancing.into());
         out.put_u8(self.is_rebalance_forced.into());
         put_count(out, self.forced_drains.len());
-        self.forced_drains.iter().for_each(|node| out.put_u64_le(*node));
+        for node in &self.forced_drains {
+            out.put_u64_le(*node);
+        }
         put_count(out, self.shards_to_spread.len());
-        self.shards_to_spread.iter().for_each(|shard| out.put_u32_le(*shard));
+        for shard in &self.shards_to_spread {
+            out.put_u32_le(*shard);
+        }
     }
 
     pub(crate) fn decode(reader: &mut ByteReader) -> Result<Self, DecodeError> {

@@ -206,7 +206,9 @@ impl BeginMoves {
     pub(super) fn encode(&self, out: &mut BytesMut) {
         out.put_u64_le(self.placement_version);
         put_count(out, self.moves.len());
-        self.moves.iter().for_each(|one| one.encode(out));
+        for one in &self.moves {
+            one.encode(out);
+        }
     }
 
     pub(super) fn decode(reader: &mut ByteReader) -> Result<Self, DecodeError> {
@@ -252,7 +254,9 @@ impl EndMove {
 
 pub(crate) fn encode_nodes(out: &mut BytesMut, nodes: &[u64]) {
     put_count(out, nodes.len());
-    nodes.iter().for_each(|node| out.put_u64_le(*node));
+    for node in nodes {
+        out.put_u64_le(*node);
+    }
 }
 
 pub(crate) fn decode_nodes(reader: &mut ByteReader) -> Result<Vec<u64>, DecodeError> {

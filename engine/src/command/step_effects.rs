@@ -79,7 +79,7 @@ impl StepEffects {
             write.check()?;
         }
         let fits = ENTRY_HEAD_BYTES + self.encoded_len() < LONG_ENTRY_BYTES_MAX;
-        fits.then_some(()).ok_or(CommandStatus::TooLarge)
+        if fits { Ok(()) } else { Err(CommandStatus::TooLarge) }
     }
 
     pub(super) fn encoded_len(&self) -> usize {
@@ -90,11 +90,17 @@ impl StepEffects {
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
         put_count(out, self.writes.len());
-        self.writes.iter().for_each(|write| write.encode(out));
+        for write in self.writes.iter() {
+            write.encode(out);
+        }
         put_count(out, self.reads.len());
-        self.reads.iter().for_each(|read| read.encode(out));
+        for read in &self.reads {
+            read.encode(out);
+        }
         put_count(out, self.stored_replies.len());
-        self.stored_replies.iter().for_each(|new| new.encode(out));
+        for new in &self.stored_replies {
+            new.encode(out);
+        }
     }
 
     /// Also returns where the first large value is in the entry.

@@ -211,7 +211,7 @@ impl WriteValue {
                     (ValueKind::Hash, _) | (ValueKind::SortedSet, FieldAction::Remove) => true,
                     (ValueKind::SortedSet, _) => SortedSet::has_only_scores(fields),
                 };
-                (is_valid && !fields.is_empty()).then_some(()).ok_or(CommandStatus::Invalid)
+                if is_valid && !fields.is_empty() { Ok(()) } else { Err(CommandStatus::Invalid) }
             }
             _ => Ok(()),
         }

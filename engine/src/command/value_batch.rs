@@ -49,7 +49,11 @@ impl ValueBatch {
         }
         self.writes.iter().try_for_each(WriteValue::check)?;
         let fits = ENTRY_HEAD_BYTES + self.encoded_len() < LONG_ENTRY_BYTES_MAX;
-        (fits && self.writes.len() <= BATCH_WRITES_MAX).then_some(()).ok_or(CommandStatus::TooLarge)
+        if fits && self.writes.len() <= BATCH_WRITES_MAX {
+            Ok(())
+        } else {
+            Err(CommandStatus::TooLarge)
+        }
     }
 
     pub(super) fn encoded_len(&self) -> usize {
@@ -59,7 +63,9 @@ impl ValueBatch {
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
         put_count(out, self.writes.len());
-        self.writes.iter().for_each(|write| write.encode(out));
+        for write in &self.writes {
+            write.encode(out);
+        }
         out.put_u8(self.request.is_some().into());
         if let Some((id, sequence)) = &self.request {
             out.put_slice(id);

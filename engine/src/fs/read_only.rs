@@ -24,7 +24,7 @@ use super::{FileHandle, FileLock, Files, OpenMode};
 /// Changes nothing. It skips what opening does to tidy a directory, and refuses all other changes.
 pub(crate) struct ReadOnlyFiles(pub(crate) Arc<dyn Files>);
 
-pub(super) fn refuse<T>() -> io::Result<T> {
+fn refuse<T>() -> io::Result<T> {
     Err(io::Error::new(io::ErrorKind::ReadOnlyFilesystem, "the store was opened read-only"))
 }
 

@@ -167,8 +167,12 @@ impl LogIndex {
         while let Some(&(id, _)) = self.eviction_order.front() {
             // Consecutive items of the same group need only one look-up of the group.
             let mut group = self.groups.get_mut(&id);
-            while let Some(&(_, number)) = self.eviction_order.front().filter(|(of, _)| *of == id) {
-                if let Some(group) = group.as_mut().filter(|g| g.oldest_cached() == Some(number)) {
+            while let Some(&(front_id, number)) = self.eviction_order.front()
+                && front_id == id
+            {
+                if let Some(group) = group.as_mut()
+                    && group.oldest_cached() == Some(number)
+                {
                     let exceeds_bounds = self.cached_bytes > bytes_max
                         || self.eviction_order.len() > RECENT_ENTRIES_MAX;
                     if !exceeds_bounds || number > self.written_until {

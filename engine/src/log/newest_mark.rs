@@ -77,13 +77,16 @@ impl NewestMarkFile {
 
     pub(super) fn reopen(&self) -> io::Result<()> {
         let current = *self.current.lock();
-        current.map_or(Ok(()), |mark| self.update(NewestMark::open_at(mark.sequence)))
+        let Some(mark) = current else { return Ok(()) };
+        self.update(NewestMark::open_at(mark.sequence))
     }
 
     /// Renames the mark, if there is one.
     pub(super) fn update(&self, mark: NewestMark) -> io::Result<()> {
         let mut current = self.current.lock();
-        if let Some(old) = current.filter(|old| *old != mark) {
+        if let Some(old) = *current
+            && old != mark
+        {
             self.files.rename(&self.dir.join(old.file_name()), &self.dir.join(mark.file_name()))?;
             *current = Some(mark);
         }

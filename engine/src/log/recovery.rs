@@ -133,7 +133,7 @@ pub(super) fn recover(directory: &LogDirectory<'_>) -> Result<RecoveredLog, LogO
     let mut replay = LogReplay::new(directory, &oldest.header);
     check_in_order(directory, &segments, &mut |segment, records| replay.apply(segment, records))?;
     let (index, durable_groups, end) = replay.finish()?;
-    // This comes first: if a cut has taken a purge away, the purged entries seem to be missing.
+    // Check the end first. If a truncation has removed a purge, the purged entries seem to be missing.
     check_end_is_whole(directory, &newest, &end, mark)?;
     if let Some((group, entry)) = index.find_missing_entry() {
         let what = format!("no segment has entry {entry} of group {group}");

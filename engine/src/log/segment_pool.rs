@@ -10,7 +10,8 @@
 //! writer retires segments oldest first, so the sequence numbers of the remaining segments have no
 //! gap.
 //!
-//! A lack of space or of file descriptors passes, so the pool tries again. Any other error is final.
+//! A lack of space or of file descriptors is temporary, so the pool tries again.
+//! Any other error is final.
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -140,11 +141,12 @@ impl SegmentPool {
 
     /// Sets the size of later segments, as far as [`Self::sizes`] allows.
     pub(super) fn set_next_bytes(&self, bytes: u64) {
-        self.next_bytes
-            .store(bytes.clamp(*self.sizes.start(), *self.sizes.end()), Ordering::Relaxed);
+        let bytes = bytes.clamp(*self.sizes.start(), *self.sizes.end());
+        self.next_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Says after a frame that the log is in use, and how full its active segment is.
+    /// The writer calls this after each frame. It tells the pool that the log is in use, and how full the
+    /// active segment is.
     pub(super) fn note_frame(&self, active_percent: u64) {
         self.active_percent.store(active_percent, Ordering::Relaxed);
         self.paced_parts.store(PACED_FILL_PARTS, Ordering::Relaxed);
@@ -166,14 +168,20 @@ impl SegmentPool {
         self.changed.notify_all();
     }
 
-    /// Takes the requested segment if it is ready. Otherwise its zeros are no longer paced.
+    /// Takes the requested segment if it is ready. Otherwise the writer waits for it, so the pool
+    /// fills it at full speed from now on.
     pub(super) fn take_next(&self) -> NextSegment {
         let mut state = self.state.lock();
         if let Some(error) = &state.error {
             return NextSegment::Failed(error.clone());
         }
-        self.active_percent.store(if state.ready.is_some() { 0 } else { 100 }, Ordering::Relaxed);
-        state.ready.take().map_or(NextSegment::Pending, NextSegment::Ready)
+        if let Some(file) = state.ready.take() {
+            self.active_percent.store(0, Ordering::Relaxed);
+            NextSegment::Ready(file)
+        } else {
+            self.active_percent.store(100, Ordering::Relaxed);
+            NextSegment::Pending
+        }
     }
 
     pub(super) fn next_status(&self) -> NextSegmentStatus {
@@ -231,7 +239,9 @@ impl SegmentPool {
         // After a failure the file is still a usable segment: recovery ignores old frames.
         let wiped = self.fill(&file).ok().map(|()| file.sequence);
         let mut state = self.state.lock();
-        state.renewed_from = wiped.unwrap_or(state.renewed_from);
+        if let Some(sequence) = wiped {
+            state.renewed_from = sequence;
+        }
         state.is_wiping = false;
         state.ready = Some(file);
         wiped
@@ -316,8 +326,8 @@ impl SegmentPool {
             let _ = self.mark.update(NewestMark::open_at(sequence.saturating_sub(1)));
             let prepared = self.prepare(sequence, self.reserved_bytes);
             let mut state = self.state.lock();
-            let is_lack = prepared.as_ref().is_err_and(|error| lacks_descriptors(error));
-            self.lacks_descriptors.store(is_lack, Ordering::Relaxed);
+            let has_no_descriptor = prepared.as_ref().is_err_and(|error| lacks_descriptors(error));
+            self.lacks_descriptors.store(has_no_descriptor, Ordering::Relaxed);
             state.is_disk_full = false;
             match prepared {
                 Ok(file) => {
@@ -327,7 +337,7 @@ impl SegmentPool {
                 Err(error) if lacks_space(&error.error) => {
                     state.is_disk_full = true;
                 }
-                Err(_) if is_lack => {}
+                Err(_) if has_no_descriptor => {}
                 Err(error) => state.error = Some(error),
             }
         }
@@ -344,8 +354,10 @@ impl SegmentPool {
         reserved_bytes: u64,
     ) -> Result<SegmentFile, FileError> {
         let renamed = self.state.lock().renamed.take();
-        let renamed =
-            renamed.map_or_else(|| self.rename_or_create(sequence, reserved_bytes), Ok)?;
+        let renamed = match renamed {
+            Some(renamed) => renamed,
+            None => self.rename_or_create(sequence, reserved_bytes)?,
+        };
         if let Err(error) = self.sync_dir() {
             self.state.lock().renamed = Some(renamed);
             return Err(error);
@@ -369,8 +381,8 @@ impl SegmentPool {
         let bytes = self.next_bytes();
         let has_room = || -> Result<bool, FileError> {
             let free = self.files.space_free(&self.dir);
-            Ok(free.map_err(|e| FileError::new("stat", &self.dir, e))?
-                >= bytes.saturating_add(reserved))
+            let free = free.map_err(|e| FileError::new("stat", &self.dir, e))?;
+            Ok(free >= bytes.saturating_add(reserved))
         };
         while let Some(unused) = self.take_unused() {
             if unused.bytes == bytes || (self.sizes.contains(&unused.bytes) && !has_room()?) {

@@ -37,7 +37,7 @@ pub(super) struct LogShared {
     pub(super) checkpoint_reserve_bytes: AtomicU64,
     /// Whether writes of frames bypass the page cache.
     pub(super) writes_direct: bool,
-    /// False while no written entry is likely to be read, so that none stays in memory.
+    /// Whether written entries stay in memory. False while none of them is likely to be read.
     pub(super) keeps_recent: AtomicBool,
     pub(super) counters: LogCounters,
     /// What is wrong with each damaged segment. It is locked before the index.
@@ -45,8 +45,7 @@ pub(super) struct LogShared {
     /// Where recovery found the end of the log, as a [`position`].
     pub(super) position_at_open: u64,
     /// The directory lock. It is kept here so that it is held until the writer's thread ends, even
-    /// if a callback drops the last `Log` handle.
-    /// The mutex is held to replace it.
+    /// if a callback drops the last `Log` handle. The mutex is held only to replace the lock.
     pub(super) lock: Mutex<Option<FileLock>>,
 }
 
@@ -113,7 +112,7 @@ impl LogShared {
         }
     }
 
-    /// Does what the pool's thread would do after a pause.
+    /// In `WriterMode::Stepped`, tries again to prepare the next segment, as the pool's thread would.
     pub(super) fn retry_segment_if_stepped(&self) {
         self.run_pool_if_stepped();
         self.update_segment_status();

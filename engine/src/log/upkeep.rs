@@ -239,23 +239,7 @@ impl Log {
             self.shared().segment_pool.wait_until_idle();
         }
     }
-}
 
-/// How far the writes of a log have come since it was opened.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct WriteProgress {
-    /// Frames that were written and synced.
-    pub syncs: u64,
-    /// The time that the disk took for them.
-    pub sync_time: Duration,
-    /// Whether a write is running or waiting.
-    pub is_busy: bool,
-    /// Whether the waiting writes fill half of the queue.
-    pub is_backlogged: bool,
-}
-
-impl Log {
     /// Reports how far the writes have come. Never waits for the disk, so it also answers
     /// while the disk hangs.
     #[must_use]
@@ -315,6 +299,20 @@ impl Log {
     fn has_segment(&self, path: &Path) -> bool {
         self.shared().index.read().segments.values().any(|segment| segment.file.path == path)
     }
+}
+
+/// How far the writes of a log have come since it was opened.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WriteProgress {
+    /// Frames that were written and synced.
+    pub syncs: u64,
+    /// The time that the disk took for them.
+    pub sync_time: Duration,
+    /// Whether a write is running or waiting.
+    pub is_busy: bool,
+    /// Whether the waiting writes fill half of the queue.
+    pub is_backlogged: bool,
 }
 
 impl ReadError {

@@ -158,7 +158,9 @@ fn read_record(reader: &mut ByteReader) -> Option<(u64, Bytes)> {
 /// An entry that gets further commands begins with one.
 fn join_entry(records: &[(u64, Bytes)]) -> Bytes {
     let mut entry = BytesMut::new();
-    records.iter().for_each(|(_, payload)| entry.extend_from_slice(payload));
+    for (_, payload) in records {
+        entry.extend_from_slice(payload);
+    }
     if records.len() > 1 {
         set_command_count(&mut entry, u16::try_from(records.len()).unwrap_or(u16::MAX));
     }

@@ -183,9 +183,7 @@ impl Shard {
     pub fn content_expires_at_ms(&self, device: &DeviceId) -> u64 {
         self.state().mailboxes().content_expires_at_ms(device)
     }
-}
 
-impl Shard {
     /// The reply to a claim whose connection has the device's session already. `None` if the claim
     /// would change something, or if the session was revoked.
     #[doc(hidden)]
@@ -221,9 +219,7 @@ impl Shard {
     ) -> (Vec<Session>, Option<usize>) {
         self.state().sessions().find_sessions(gateways, cursor, count_min)
     }
-}
 
-impl Shard {
     /// How `user` treats a message of `sender`. `default` applies if the user has no policy.
     #[must_use]
     pub fn sender_access(&self, user: &[u8], sender: &[u8], default: AccessPolicy) -> SenderAccess {

@@ -247,9 +247,7 @@ impl Shard {
         };
         self.state().values.table.lock().watchers.add(&prefix, Box::new(if_owned))
     }
-}
 
-impl Shard {
     /// True if there is a [backlog](Self::has_expiry_backlog), and it does not wait for a watcher.
     #[must_use]
     pub fn may_free_backlog(&self, now_ms: u64) -> bool {

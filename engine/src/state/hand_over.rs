@@ -41,32 +41,33 @@ impl ReplicatedState {
         self.format() >= FORMAT_SMALL_TRIMS
     }
 
+    /// True if this group is the successor of a hand-over that is not sealed yet.
     pub(super) fn is_unsealed_copy(&self) -> bool {
         let header = self.header.read();
-        header
-            .hand_over
-            .is_some_and(|it| (it.successor, it.phase) == (header.group, HandOverPhase::Copying))
+        let Some(hand_over) = header.hand_over else { return false };
+        hand_over.successor == header.group && hand_over.phase == HandOverPhase::Copying
     }
 
-    /// Makes a copy of the predecessor's state the state of `successor`. Returns false unless that
-    /// state is being copied for it.
+    /// Assigns this state, which is a copy of the predecessor's, to the group `successor`. Returns false
+    /// unless the state has a hand-over to that group in the expected phase.
     pub(crate) fn assign_to_successor(&self, successor: GroupId, generation: Option<u8>) -> bool {
         let mut header = self.header.write();
         header.group = successor;
-        let Some(it) = header.hand_over.filter(|it| it.successor == successor) else {
+        let Some(current) = header.hand_over else { return false };
+        if current.successor != successor {
             return false;
-        };
-        // A restored cell copies a shard that was sealed for the lost one.
+        }
+        // A restored cell copies a shard that was sealed for a move to the lost cell.
         if let Some(generation) = generation
-            && it.is_move()
-            && it.phase == HandOverPhase::Sealed
+            && current.is_move()
+            && current.phase == HandOverPhase::Sealed
         {
-            header.range = it.range;
+            header.range = current.range;
             header.generation = header.generation.max(generation);
-            self.range.store(it.range.0, Ordering::Release);
+            self.range.store(current.range.0, Ordering::Release);
             return true;
         }
-        it.phase == HandOverPhase::Copying && generation.is_none()
+        current.phase == HandOverPhase::Copying && generation.is_none()
     }
 
     #[inline(never)]
@@ -93,29 +94,36 @@ impl ReplicatedState {
                     _ => return CommandStatus::Fenced,
                 }
             }
-            (HandOverCommand::Abort(id), Some(it)) if it.id == id && it.phase == Copying => None,
-            (HandOverCommand::Seal(id), Some(it)) if it.id == id && it.phase == Copying => {
-                own = it.range_after_seal(group);
+            (HandOverCommand::Abort(id), Some(current))
+                if current.id == id && current.phase == Copying =>
+            {
+                None
+            }
+            (HandOverCommand::Seal(id), Some(current))
+                if current.id == id && current.phase == Copying =>
+            {
+                own = current.range_after_seal(group);
                 self.values.table.lock().watchers.end_all();
                 let mut header = self.header.write();
-                header.calendar.is_foreign |= it.is_move()
-                    && group == it.successor
+                header.calendar.is_foreign |= current.is_move()
+                    && group == current.successor
                     && u32::from(header.format) >= FORMAT_DATES;
-                Some(HandOver { phase: Sealed, ..it })
+                Some(HandOver { phase: Sealed, ..current })
             }
-            (Trim(id) | TrimPiece(id, _), Some(it)) if it.id == id => match it.phase {
+            (Trim(id) | TrimPiece(id, _), Some(current)) if current.id == id => match current.phase
+            {
                 Copying => return CommandStatus::Fenced,
                 _ if own == ShardRange::NONE => return CommandStatus::Fenced,
-                _ if it.is_move() => None,
+                _ if current.is_move() => None,
                 // Readers learn of the new phase before the first user is gone.
-                Sealed => Some(HandOver { phase: Trimming(0), ..it }),
+                Sealed => Some(HandOver { phase: Trimming(0), ..current }),
                 Trimming(first) => {
                     let records_max = match command {
                         TrimPiece(_, records) => usize::from(records).max(1),
                         _ => TRIM_RECORDS_MAX,
                     };
                     let next = self.trim(first, records_max, position);
-                    next.map(|next| HandOver { phase: Trimming(next), ..it })
+                    next.map(|next| HandOver { phase: Trimming(next), ..current })
                 }
             },
             _ => return CommandStatus::Fenced,

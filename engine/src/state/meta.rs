@@ -21,8 +21,7 @@ use crate::{
 
 pub(crate) use encode::{decode_meta, encode_meta};
 pub use growth::ShardSplit;
-pub use members::GatewayInfo;
-pub use members::NodeInfo;
+pub use members::{GatewayInfo, NodeInfo};
 pub use placement::{ActiveMove, NodeRole, Placement};
 
 /// The format of a cluster before any command raises it. It is also assumed when an encoded state
@@ -136,11 +135,11 @@ impl MetaState {
         self.split = None;
         self.placement = Placement::default();
         self.reset_cell_after_restore();
-        self.gateways.values_mut().for_each(|gateway| gateway.live = false);
+        for gateway in self.gateways.values_mut() {
+            gateway.live = false;
+        }
     }
-}
 
-impl MetaState {
     /// Applies a command that changes only this state. The caller handles `Tick`, `CorrectDate` and
     /// `InitCluster`, which concern the header of the group.
     pub(in crate::state) fn apply(&mut self, context: &ApplyContext, command: &Command) -> Reply {
@@ -218,6 +217,34 @@ impl MetaState {
         self.format = command.to;
         CommandStatus::Ok
     }
+
+    /// All API keys, by id.
+    pub fn api_keys(&self) -> impl Iterator<Item = &ApiKeyInfo> {
+        self.api_keys.values()
+    }
+
+    /// The API key with this id.
+    pub fn api_key(&self, id: &ApiKeyId) -> Option<&ApiKeyInfo> {
+        self.api_keys.get(id)
+    }
+
+    fn add_api_key(&mut self, command: &AddApiKey, now_ms: u64) -> CommandStatus {
+        let AddApiKey { sha256, scopes, name } = command.clone();
+        match self.api_key(&ApiKeyInfo::id_of(&sha256)) {
+            Some(known) if known.sha256 == sha256 => return CommandStatus::Duplicate,
+            Some(_) => return CommandStatus::Invalid,
+            None if self.api_keys.len() >= API_KEYS_MAX => return CommandStatus::Invalid,
+            None => {}
+        }
+        let key = ApiKeyInfo { sha256, scopes, created_at_ms: now_ms, name };
+        self.api_keys.insert(key.id(), key);
+        CommandStatus::Ok
+    }
+
+    fn remove_api_key(&mut self, id: ApiKeyId) -> CommandStatus {
+        self.api_keys.remove(&id);
+        CommandStatus::Ok
+    }
 }
 
 /// An API key. The key itself is not stored, only its hash.
@@ -247,35 +274,5 @@ impl ApiKeyInfo {
     #[must_use]
     pub fn id(&self) -> ApiKeyId {
         Self::id_of(&self.sha256)
-    }
-}
-
-impl MetaState {
-    /// All API keys, by id.
-    pub fn api_keys(&self) -> impl Iterator<Item = &ApiKeyInfo> {
-        self.api_keys.values()
-    }
-
-    /// The API key with this id.
-    pub fn api_key(&self, id: &ApiKeyId) -> Option<&ApiKeyInfo> {
-        self.api_keys.get(id)
-    }
-
-    fn add_api_key(&mut self, command: &AddApiKey, now_ms: u64) -> CommandStatus {
-        let AddApiKey { sha256, scopes, name } = command.clone();
-        match self.api_key(&ApiKeyInfo::id_of(&sha256)) {
-            Some(known) if known.sha256 == sha256 => return CommandStatus::Duplicate,
-            Some(_) => return CommandStatus::Invalid,
-            None if self.api_keys.len() >= API_KEYS_MAX => return CommandStatus::Invalid,
-            None => {}
-        }
-        let key = ApiKeyInfo { sha256, scopes, created_at_ms: now_ms, name };
-        self.api_keys.insert(key.id(), key);
-        CommandStatus::Ok
-    }
-
-    fn remove_api_key(&mut self, id: ApiKeyId) -> CommandStatus {
-        self.api_keys.remove(&id);
-        CommandStatus::Ok
     }
 }

@@ -5,13 +5,11 @@
 //!   scans ─▶ leaves in the order of names ───────┼─ ids ─▶ cells ─▶ blocks: name, value, expiry
 //!   apply ─▶ tree of the earliest expiries ──────┘
 //! ```
-//! Each name has an id, the number of its cell. Only `apply` writes, and readers take no lock,
-//! except for a scan that a batch has disturbed. A put
-//! of a known name changes only its cell, and a touch only its block. An expired record is hidden at
-//! once, and each log entry frees a bounded number of them.
+//! Each name has an id, the number of its cell. Only `apply` writes. Readers take no lock, except for a
+//! scan that a batch has disturbed. A put of a known name changes only its cell, and a touch only its
+//! block. An expired record is hidden at once, and each log entry frees a bounded number of them.
 
 mod cells;
-mod counts;
 mod decide;
 mod draft;
 mod expiry_tree;
@@ -20,7 +18,6 @@ mod index;
 mod name_hashes;
 mod name_order;
 mod replies;
-mod reply_block;
 mod snapshot;
 mod table;
 #[cfg(test)]
@@ -53,11 +50,11 @@ pub use write::StoredReplies;
 
 pub(crate) struct ValueState {
     pub(crate) index: Arc<ValueIndex>,
-    /// Held for one command.
+    /// The writer of the values. The lock is held for one command.
     pub(crate) table: Mutex<ValueTable>,
-    /// A copy of the header's, which readers get without a lock.
+    /// A copy of the header's log time, for readers that take no lock.
     log_time_ms: AtomicU64,
-    /// A copy of the calendar's.
+    /// A copy of the calendar's offset.
     date_offset_ms: AtomicI64,
 }
 

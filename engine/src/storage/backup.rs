@@ -167,7 +167,9 @@ impl<'a> BackupWriter<'a> {
         let mut bytes = manifest.encode();
         if !groups.is_empty() {
             crate::codec::put_count(&mut bytes, groups.len());
-            groups.iter().for_each(|group| bytes.put_u32_le(*group));
+            for group in groups {
+                bytes.put_u32_le(*group);
+            }
         }
         sections.write(MANIFEST, &bytes)?;
         Ok(Self { sections, part: None, part_count: 0, backup_hash: Xxh3::new() })

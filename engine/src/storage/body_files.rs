@@ -381,7 +381,9 @@ impl BodyFileUsage {
     }
 
     pub(crate) fn merge(&mut self, other: &Self) {
-        other.files.iter().for_each(|(file, records)| self.add(*file, *records));
+        for (file, records) in &other.files {
+            self.add(*file, *records);
+        }
     }
 
     pub(crate) fn files(&self) -> impl Iterator<Item = u32> {

@@ -83,5 +83,9 @@ pub(crate) fn fill_values(
     at: u64,
 ) -> Result<(), StateLoadError> {
     let duplicate = StateLoadError::Inconsistent { at, reason: "a value occurs twice" };
-    (records.is_empty() || state.values.table.lock().fill(records)).then_some(()).ok_or(duplicate)
+    if records.is_empty() || state.values.table.lock().fill(records) {
+        Ok(())
+    } else {
+        Err(duplicate)
+    }
 }

@@ -201,90 +201,7 @@ impl Store {
         self.shard.end_mapped_writes();
         repaired
     }
-}
 
-impl Drop for Store {
-    fn drop(&mut self) {
-        if self.is_forked() {
-            return self.abandon();
-        }
-        let _ = self.stop_writing();
-    }
-}
-
-/// Like [`hold_data_dir`], but creates nothing.
-pub(super) fn hold_existing_dir(
-    files: &Arc<dyn Files>,
-    dir: &Path,
-) -> Result<(Arc<dyn Files>, PathBuf), LogOpenError> {
-    if read_disk_id(&**files, dir)?.is_none() {
-        let what = "a store that is opened read-only must exist".to_owned();
-        return Err(LogOpenError::Missing { dir: dir.to_owned(), file: dir.join("disk-id"), what });
-    }
-    hold_data_dir(files, dir)
-}
-
-/// Returns `None` if the disk is full. The store then syncs each write.
-fn create_tail(files: &dyn Files, dir: &Path) -> Result<Option<MappedTail>, LogOpenError> {
-    match MappedTail::create(files, dir) {
-        Err(fault) if lacks_space(&fault.error) => Ok(None),
-        created => Ok(Some(created?)),
-    }
-}
-
-pub(super) fn open_shard(
-    dir: &Path,
-    options: &Options,
-    mode: CommitMode,
-    accepted: &[DirectoryKind],
-) -> Result<(Log, Arc<Shard>), StoreOpenError> {
-    let files = &options.files;
-    let log_use = if mode == CommitMode::ReadOnly { LogUse::ReadOnly } else { LogUse::Store };
-    let log = open_log::<StoreOpenError>(log_use, files, dir, options.log.clone(), accepted)?;
-    let shard = load_shard(files, dir, &log, log_use, MappedTail::read(&**files, dir)?)?;
-    Ok((log, shard))
-}
-
-/// Appends the entries that only the mapped tail has, and then loads the state.
-pub(super) fn load_shard(
-    files: &Arc<dyn Files>,
-    dir: &Path,
-    log: &Log,
-    log_use: LogUse,
-    mapped_tail: Option<Vec<u8>>,
-) -> Result<Arc<Shard>, StoreOpenError> {
-    let writes = log_use.writes();
-    let first = log.group_state(GROUP).last.map_or(1, |last| last.index + 1);
-    if let Some(bytes) = mapped_tail {
-        for (index, payload) in (first..).zip(MappedTail::decode_entries(bytes, dir, log, first)?) {
-            log.append_admitted(vec![Shard::build_entry(GROUP, index, payload)])?;
-        }
-        if writes {
-            log.append_wait(Vec::new())?;
-            MappedTail::remove(&**files, dir).map_err(LogOpenError::from)?;
-        }
-    }
-    // After a crash, the `Committed` record of the last entry may be missing. Every durable entry is
-    // committed, because no other process writes this log.
-    let state = log.group_state(GROUP);
-    if state.committed < state.last
-        && let Some(log_id) = state.last
-    {
-        log.append_wait(vec![Record::Committed { group: GROUP, log_id }])?;
-    }
-    let shard_options = ShardOptions { purge_after_checkpoint: true };
-    let shard = Shard::open(log.clone(), Arc::clone(files), dir, GROUP, shard_options)?;
-    // After a restore, the log has to begin behind the restored state.
-    if writes
-        && state.last.is_none()
-        && let Some(upto) = shard.applied()
-    {
-        log.append_wait(vec![Record::Purge { group: GROUP, upto }])?;
-    }
-    Ok(Arc::new(shard))
-}
-
-impl Store {
     /// Creates a store from a backup, in a directory that has none. New versions, epochs and seqs are
     /// higher than all of the store that was backed up, and of the stores that were restored before.
     /// This assumes correct clocks, and an average of less than 32,000 log entries a second.
@@ -328,36 +245,7 @@ impl Store {
         drop((log, shard));
         Ok(Self::open(dir, options)?)
     }
-}
 
-/// Marks the directory, or empties it if an earlier restore has marked it.
-fn begin_restore(files: &Arc<dyn Files>, dir: &Path) -> Result<(), StoreOpenError> {
-    let accepted = [DirectoryKind::Unused, DirectoryKind::UnfinishedStoreRestore];
-    // Locking creates a file, and a refusal must change nothing.
-    DirectoryKind::read(&**files, dir)?.require(dir, &accepted)?;
-    let _lock = log::create_and_lock(&**files, dir)?;
-    let kind = DirectoryKind::read_locked(&**files, dir)?;
-    kind.require(dir, &accepted)?;
-    if kind == DirectoryKind::Unused {
-        let created = files.open(&dir.join(STORE_RESTORING_FILE), OpenMode::CreateNew);
-        created.map_err(describe_failure("begin the restore in", dir))?;
-    }
-    files.sync_dir(dir).map_err(describe_failure("sync", dir))?;
-    // The log goes last, because a directory with a checkpoint and no log is refused.
-    Shard::remove_files(files, dir, GROUP).map_err(describe_failure("empty", dir))?;
-    Ok(log::remove_log(&**files, dir)?)
-}
-
-fn finish_restore(files: &dyn Files, dir: &Path) -> Result<(), StoreOpenError> {
-    let removed = files.remove(&dir.join(STORE_RESTORING_FILE)).and_then(|()| files.sync_dir(dir));
-    removed.map_err(describe_failure("finish the restore in", dir))
-}
-
-fn describe_failure(action: &'static str, dir: &Path) -> impl FnOnce(io::Error) -> StoreOpenError {
-    move |error| LogOpenError::from(FileError::new(action, dir, error)).into()
-}
-
-impl Store {
     /// Opens a store that another process may be writing, as of one moment. It has all writes that
     /// had returned before this call, and gets no later ones. Its values still expire.
     ///
@@ -413,6 +301,114 @@ impl Store {
         let shard = load_shard(files, dir, &log, LogUse::Snapshot, mapped_tail)?;
         Self::start(dir, options, CommitMode::ReadOnly, log, &shard)
     }
+}
+
+impl Drop for Store {
+    fn drop(&mut self) {
+        if self.is_forked() {
+            return self.abandon();
+        }
+        let _ = self.stop_writing();
+    }
+}
+
+/// Like [`hold_data_dir`], but creates nothing.
+fn hold_existing_dir(
+    files: &Arc<dyn Files>,
+    dir: &Path,
+) -> Result<(Arc<dyn Files>, PathBuf), LogOpenError> {
+    if read_disk_id(&**files, dir)?.is_none() {
+        let what = "a store that is opened read-only must exist".to_owned();
+        return Err(LogOpenError::Missing { dir: dir.to_owned(), file: dir.join("disk-id"), what });
+    }
+    hold_data_dir(files, dir)
+}
+
+/// Returns `None` if the disk is full. The store then syncs each write.
+fn create_tail(files: &dyn Files, dir: &Path) -> Result<Option<MappedTail>, LogOpenError> {
+    match MappedTail::create(files, dir) {
+        Err(fault) if lacks_space(&fault.error) => Ok(None),
+        created => Ok(Some(created?)),
+    }
+}
+
+fn open_shard(
+    dir: &Path,
+    options: &Options,
+    mode: CommitMode,
+    accepted: &[DirectoryKind],
+) -> Result<(Log, Arc<Shard>), StoreOpenError> {
+    let files = &options.files;
+    let log_use = if mode == CommitMode::ReadOnly { LogUse::ReadOnly } else { LogUse::Store };
+    let log = open_log::<StoreOpenError>(log_use, files, dir, options.log.clone(), accepted)?;
+    let shard = load_shard(files, dir, &log, log_use, MappedTail::read(&**files, dir)?)?;
+    Ok((log, shard))
+}
+
+/// Appends the entries that only the mapped tail has, and then loads the state.
+fn load_shard(
+    files: &Arc<dyn Files>,
+    dir: &Path,
+    log: &Log,
+    log_use: LogUse,
+    mapped_tail: Option<Vec<u8>>,
+) -> Result<Arc<Shard>, StoreOpenError> {
+    let writes = log_use.writes();
+    let first = log.group_state(GROUP).last.map_or(1, |last| last.index + 1);
+    if let Some(bytes) = mapped_tail {
+        for (index, payload) in (first..).zip(MappedTail::decode_entries(bytes, dir, log, first)?) {
+            log.append_admitted(vec![Shard::build_entry(GROUP, index, payload)])?;
+        }
+        if writes {
+            log.append_wait(Vec::new())?;
+            MappedTail::remove(&**files, dir).map_err(LogOpenError::from)?;
+        }
+    }
+    // After a crash, the `Committed` record of the last entry may be missing. Every durable entry is
+    // committed, because no other process writes this log.
+    let state = log.group_state(GROUP);
+    if state.committed < state.last
+        && let Some(log_id) = state.last
+    {
+        log.append_wait(vec![Record::Committed { group: GROUP, log_id }])?;
+    }
+    let shard_options = ShardOptions { purge_after_checkpoint: true };
+    let shard = Shard::open(log.clone(), Arc::clone(files), dir, GROUP, shard_options)?;
+    // After a restore, the log has to begin behind the restored state.
+    if writes
+        && state.last.is_none()
+        && let Some(upto) = shard.applied()
+    {
+        log.append_wait(vec![Record::Purge { group: GROUP, upto }])?;
+    }
+    Ok(Arc::new(shard))
+}
+
+/// Marks the directory, or empties it if an earlier restore has marked it.
+fn begin_restore(files: &Arc<dyn Files>, dir: &Path) -> Result<(), StoreOpenError> {
+    let accepted = [DirectoryKind::Unused, DirectoryKind::UnfinishedStoreRestore];
+    // Locking creates a file, and a refusal must change nothing.
+    DirectoryKind::read(&**files, dir)?.require(dir, &accepted)?;
+    let _lock = log::create_and_lock(&**files, dir)?;
+    let kind = DirectoryKind::read_locked(&**files, dir)?;
+    kind.require(dir, &accepted)?;
+    if kind == DirectoryKind::Unused {
+        let created = files.open(&dir.join(STORE_RESTORING_FILE), OpenMode::CreateNew);
+        created.map_err(describe_failure("begin the restore in", dir))?;
+    }
+    files.sync_dir(dir).map_err(describe_failure("sync", dir))?;
+    // The log goes last, because a directory with a checkpoint and no log is refused.
+    Shard::remove_files(files, dir, GROUP).map_err(describe_failure("empty", dir))?;
+    Ok(log::remove_log(&**files, dir)?)
+}
+
+fn finish_restore(files: &dyn Files, dir: &Path) -> Result<(), StoreOpenError> {
+    let removed = files.remove(&dir.join(STORE_RESTORING_FILE)).and_then(|()| files.sync_dir(dir));
+    removed.map_err(describe_failure("finish the restore in", dir))
+}
+
+fn describe_failure(action: &'static str, dir: &Path) -> impl FnOnce(io::Error) -> StoreOpenError {
+    move |error| LogOpenError::from(FileError::new(action, dir, error)).into()
 }
 
 /// The writer gives each new file a new name, so the result changes whenever it replaces one.

@@ -320,7 +320,7 @@ impl<'a> Values<'a> {
     }
 
     #[inline]
-    pub(super) fn load_if_live(self, info: ValueInfo) -> Result<Option<Value>, ValueError> {
+    fn load_if_live(self, info: ValueInfo) -> Result<Option<Value>, ValueError> {
         let Some(info) = self.keep_if_live(info) else { return Ok(None) };
         match info.into_small_value() {
             Ok(value) => Ok(Some(value)),
@@ -400,7 +400,7 @@ impl<'a> ValueIter<'a> {
     fn next_info(&mut self, to: ScanDirection) -> Result<Option<ValueInfo>, ValueError> {
         if self.values.store.is_forked() {
             let rest = mem::replace(&mut self.rest, Ok(None))?;
-            return rest.map_or(Ok(None), |_| Err(ValueError::Forked));
+            return if rest.is_some() { Err(ValueError::Forked) } else { Ok(None) };
         }
         let batch_version = self.values.store.shard.value_batch_version();
         // Pages grow, so that the first value is quick to get.

@@ -94,7 +94,9 @@ impl Fields {
     }
 
     pub(crate) fn append_to(&self, out: &mut BytesMut) {
-        self.pages.iter().for_each(|page| out.extend_from_slice(page));
+        for page in &self.pages {
+            out.extend_from_slice(page);
+        }
     }
 
     /// The length of [`Self::encode`].
@@ -194,10 +196,16 @@ impl Fields {
                         _ => writer.copy(field),
                     }
                 }
-                present.into_iter().for_each(|value| writer.forget((name, value)));
-                choose(present, given).into_iter().for_each(|value| writer.add((name, value)));
+                if let Some(value) = present {
+                    writer.forget((name, value));
+                }
+                if let Some(value) = choose(present, given) {
+                    writer.add((name, value));
+                }
             }
-            fields.for_each(|field| writer.copy(field));
+            for field in fields {
+                writer.copy(field);
+            }
         }
         writer.finish()
     }

@@ -309,7 +309,9 @@ impl NameRange {
     /// The names that have `prefix` and are above `after`.
     pub(crate) fn of_page(prefix: &ValueKey, after: Option<&ValueKey>) -> Self {
         let mut range = Self::with_prefix(prefix.name());
-        after.into_iter().for_each(|after| range.start_after(after.name()));
+        if let Some(after) = after {
+            range.start_after(after.name());
+        }
         range
     }
 

@@ -73,7 +73,9 @@ impl GroupIndex {
 
     /// The log id at `index`, if that entry exists or is the last purged entry.
     pub(crate) fn log_id_at(&self, index: u64) -> Option<LogId> {
-        if let Some(purged) = self.state.purged.filter(|purged| purged.index == index) {
+        if let Some(purged) = self.state.purged
+            && purged.index == index
+        {
             return Some(purged);
         }
         Some(LogId::new(self.entry(index)?.term, index))

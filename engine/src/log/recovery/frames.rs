@@ -46,7 +46,7 @@ pub(super) enum RecordRun {
 
 /// Checks the frames of a segment. `next` is the segment after it, `None` for the newest one.
 /// `buffer` is scratch space.
-pub(super) fn check_segment(
+fn check_segment(
     directory: &LogDirectory<'_>,
     segment: &FoundSegment,
     next: Option<&FoundSegment>,

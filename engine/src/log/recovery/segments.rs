@@ -62,7 +62,9 @@ pub(super) fn find(directory: &LogDirectory<'_>) -> Result<LogSegments, LogOpenE
     let (newest, prepared) = find_newest(directory, &mut sequences, &mut buffer)?;
     let mut sealed = Vec::new();
     let mut expected = newest.file.sequence.checked_sub(1);
-    while let Some(sequence) = expected.filter(|sequence| sequences.last() == Some(sequence)) {
+    while let Some(sequence) = expected
+        && sequences.last() == Some(&sequence)
+    {
         sequences.pop();
         sealed.push(open_sealed(directory, sequence, &mut buffer)?);
         expected = sequence.checked_sub(1);
@@ -83,18 +85,24 @@ pub(super) fn check_end_is_whole(
         return Ok(());
     }
     let SegmentFile { sequence, path, bytes, .. } = &newest.file;
-    if let Some(mark) = mark.filter(|mark| mark.sequence > *sequence) {
+    if let Some(mark) = mark
+        && mark.sequence > *sequence
+    {
         let what = format!("{} names it as the newest segment", mark.file_name());
         return Err(directory.missing_error(&file_name(mark.sequence), what));
     }
     let has_unused_block = !end.is_torn && end.offset.saturating_add(BLOCK_BYTES) <= *bytes;
-    let closed_at = mark.filter(|mark| mark.sequence == *sequence).and_then(|mark| mark.closed_at);
+    let closed_at = match mark {
+        Some(mark) if mark.sequence == *sequence => mark.closed_at,
+        _ => None,
+    };
     let is_end_known = has_unused_block || closed_at == Some(end.offset);
     if !is_end_known && let Some(whole) = newest.original_bytes() {
         let what = format!("the file was truncated, its header says {whole} bytes");
         return Err(directory.corrupt_error(path, *bytes, what));
     }
-    // A program that sets the size of a copy first leaves zeros if it is interrupted.
+    // Some programs set the size of a copy before they write it. If they are interrupted, the file
+    // ends in zeros.
     if let Some(closed_at) = closed_at
         && closed_at > end.offset
     {

@@ -166,7 +166,9 @@ impl PendingUsers {
     fn add_to(&mut self, state: &ReplicatedState, at: u64) -> Result<(), StateLoadError> {
         self.check_locations(at)?;
         let mut loader = state.bulk_load();
-        self.users.drain(..).for_each(|(name, mut user)| loader.add_user(&name, &mut user));
+        for (name, mut user) in self.users.drain(..) {
+            loader.add_user(&name, &mut user);
+        }
         let duplicate = StateLoadError::Inconsistent { at, reason: "a user occurs twice" };
         if loader.finish() { Ok(()) } else { Err(duplicate) }
     }

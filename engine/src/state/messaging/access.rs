@@ -272,7 +272,7 @@ type ReportsByKey = BTreeMap<(Bytes, [u8; 16]), StoredReport>;
 pub struct StoredReport {
     /// Log time, Unix milliseconds.
     pub received_at_ms: u64,
-    /// The bytes of [`AccessCommand::AddReport`](crate::AccessCommand::AddReport).
+    /// The bytes of [`AccessCommand::AddReport`].
     pub content: Bytes,
 }
 
@@ -397,7 +397,6 @@ impl AccessTable {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
 
     #[test]

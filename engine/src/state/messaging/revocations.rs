@@ -65,7 +65,9 @@ impl Revocations {
         if replaced.is_empty() && self.len() >= REVOCATIONS_MAX {
             return false;
         }
-        replaced.iter().for_each(|device| self.remove(device));
+        for device in &replaced {
+            self.remove(device);
+        }
         // Copied, so that the user id does not keep the whole log entry in memory.
         let device = DeviceId::new(Bytes::copy_from_slice(&device.user), device.device);
         self.by_age.insert(revocation, device.clone());

@@ -147,7 +147,7 @@ impl MetaState {
             }
             _ => return CommandStatus::Fenced,
         };
-        self.split = Some(split).filter(|split| split.hand_overs_left() > 0);
+        self.split = if split.hand_overs_left() > 0 { Some(split) } else { None };
         CommandStatus::Ok
     }
 
@@ -167,7 +167,9 @@ impl MetaState {
         let to_spread = &mut self.placement.intent.shards_to_spread;
         let existing = to_spread.iter().filter(|shard| **shard < SHARDS_MAX / 2);
         *to_spread = existing.flat_map(|shard| [2 * shard, 2 * shard + 1]).collect();
-        self.cluster.iter_mut().for_each(|cluster| cluster.shards *= 2);
+        if let Some(cluster) = &mut self.cluster {
+            cluster.shards *= 2;
+        }
         self.doublings += 1;
         self.double_cell_map();
     }
@@ -302,7 +304,9 @@ impl MetaState {
     fn set_cell_map(&mut self, map: &CellMap, nodes: &[u64]) -> CommandStatus {
         let shards = map.shards.len() as u32;
         if self.cells.is_none() && map.phase == CellPhase::Joining {
-            self.cluster.iter_mut().for_each(|cluster| cluster.shards = shards);
+            if let Some(cluster) = &mut self.cluster {
+                cluster.shards = shards;
+            }
             self.doublings = shards.ilog2() as u8;
             self.split = None;
             self.key_routing = map.key_routing;
@@ -329,7 +333,7 @@ impl MetaState {
         CommandStatus::Ok
     }
 
-    pub(super) fn double_cell_map(&mut self) {
+    fn double_cell_map(&mut self) {
         let Some(map) = &mut self.cells else { return };
         let halves = (map.shards.len() as u32..).zip(&map.shards).flat_map(|(range, lower)| {
             let group = lower.group.map(|_| ShardRange(range).successor_group());

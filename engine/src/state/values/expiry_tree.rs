@@ -90,7 +90,10 @@ impl ExpiryTree {
         &self,
         rank_of: impl Fn(RecordId) -> ExpiryRank + Copy,
     ) -> Option<RecordId> {
-        let earliest = Some(self.earliest()).filter(|it| *it != ExpiryRank::NONE)?;
+        let earliest = self.earliest();
+        if earliest == ExpiryRank::NONE {
+            return None;
+        }
         let descend =
             |node, level| Some(self.children(level, node, rank_of).find(|it| it.1 == earliest)?.0);
         (0..LEVELS).rev().try_fold(0, descend).map(|id| id as RecordId)

@@ -82,7 +82,7 @@ impl MemoryHoles {
         self.spare_bytes + self.freed_bytes
     }
 
-    pub(super) fn into_spares(self) -> impl Iterator<Item = RecordBlock> + Send {
+    fn into_spares(self) -> impl Iterator<Item = RecordBlock> + Send {
         self.spares.into_iter().flatten()
     }
 }

@@ -54,7 +54,9 @@ impl HashTable {
     fn build(entries: &[u64]) -> Arc<Self> {
         let len = entries.len() * 3 / 2 + 8;
         let table = Self { entries: (0..len).map(|_| EMPTY.into()).collect(), ..Self::default() };
-        entries.iter().for_each(|entry| table.add(*entry));
+        for entry in entries {
+            table.add(*entry);
+        }
         Arc::new(table)
     }
 

@@ -342,7 +342,7 @@ impl RebuildPolicy {
     }
 
     /// Counts an added or removed name. Returns false if the index will be rebuilt instead.
-    pub(super) fn should_apply_change(&self) -> bool {
+    fn should_apply_change(&self) -> bool {
         if self.changes_max.load(Relaxed) > 0 {
             self.changes.fetch_add(1, Relaxed);
         }
@@ -351,7 +351,7 @@ impl RebuildPolicy {
 
     /// Called before each read of the index. After a rebuild, the rest of the replay updates the index.
     #[inline]
-    pub(super) fn must_rebuild_before_read(&self) -> bool {
+    fn must_rebuild_before_read(&self) -> bool {
         if self.is_order_stale() {
             return self.end_replay();
         }
@@ -373,12 +373,14 @@ impl RebuildPolicy {
 }
 
 /// The ids of all records, in the order of their names.
-pub(super) fn list_ids_by_name(cells: &RecordCells) -> Vec<RecordId> {
+fn list_ids_by_name(cells: &RecordCells) -> Vec<RecordId> {
     let guard = &EpochGuard::pin();
     let mut ids: Vec<_> = cells.used_ids(guard).collect();
     let mut keys: Vec<_> = ids.iter().copied().map(u128::from).collect();
     sort_by_name(0, &mut keys, cells, guard);
-    ids.iter_mut().zip(keys).for_each(|(id, key)| *id = key as RecordId);
+    for (id, key) in ids.iter_mut().zip(keys) {
+        *id = key as RecordId;
+    }
     ids
 }
 
@@ -398,7 +400,9 @@ fn sort_by_name(offset: usize, keys: &mut [u128], cells: &RecordCells, guard: &E
         let block = load(*key);
         let mut bytes = [0; size_of::<u128>()];
         let rest = block.as_ref().and_then(|it| it.name().get(offset..)).unwrap_or_default();
-        bytes[..KEY_BYTES].iter_mut().zip(rest).for_each(|(to, from)| *to = *from);
+        for (to, from) in bytes[..KEY_BYTES].iter_mut().zip(rest) {
+            *to = *from;
+        }
         *key = u128::from_be_bytes(bytes) | u128::from(*key as RecordId);
     }
     keys.sort_unstable();

@@ -4,10 +4,7 @@
 //! and count against the memory limit like values. The writes of a batch have consecutive ids, so
 //! from [`FORMAT_REPLY_BLOCKS`] on, the replies to neighbouring ids share one record.
 
-use super::{
-    reply_block::{BlockRow, EncodedReply, ReplyBlock, RequestId},
-    table::ValueTable,
-};
+use super::table::{BlockRow, EncodedReply, ReplyBlock, RequestId, ValueTable};
 use crate::{
     format::FORMAT_REPLY_BLOCKS,
     limits::VALUE_REPLY_LIFE_MS,

@@ -8,18 +8,16 @@
 //! A *trim* frees the values that a split has given to the other half. The shard's range hides them
 //! already.
 
-use std::{mem, sync::Arc};
+use std::{collections::BTreeMap, mem, sync::Arc};
 
 use slab::Slab;
 
 use super::{
     ScanDirection,
     cells::RecordId,
-    counts::ValueCounts,
     expiry_tree::{ExpiryRank, ExpiryTree},
     holes::{Defragmentation, DefragmentationProgress, MemoryHoles},
     index::{FlushMarks, ValueIndex},
-    reply_block::ReplyBlock,
     snapshot::{SnapshotProgress, compare_names},
     watchers::{AbsenceMarks, ValueWatchers},
 };
@@ -39,13 +37,13 @@ pub(crate) struct ValueTable {
     pub(super) next_id: RecordId,
     free_ids: Vec<RecordId>,
     expiries: ExpiryTree,
-    /// Without the flushed values.
+    /// Flushed values are not counted.
     pub(super) counts: ValueCounts,
     pub(super) flushes: FlushMarks,
     /// How many expired values this table has freed. It is no part of the replicated state.
     pub(crate) expired: u64,
     pub(crate) size: RecordSize,
-    /// Since the last defragmentation began. It is no part of the replicated state.
+    /// The holes since the last defragmentation began. They are no part of the replicated state.
     holes: MemoryHoles,
     defragmentation: Option<Defragmentation>,
     pub(super) snapshots: Slab<SnapshotProgress>,
@@ -125,8 +123,9 @@ impl ValueTable {
         hashes.remove(hashes.hash(record.name()), id);
         self.free_ids.push(id);
         let cause = if self.flushes.hide(&record) { ValueChange::Dropped } else { cause };
-        self.expired +=
-            u64::from(cause == ValueChange::Expired && !ValueKey::is_reserved(record.name()));
+        if cause == ValueChange::Expired && !ValueKey::is_reserved(record.name()) {
+            self.expired += 1;
+        }
         self.watchers.notify(cause, &record, self.date_offset_ms);
     }
 
@@ -135,7 +134,9 @@ impl ValueTable {
         let cell = self.index.cells.get_or_create(id);
         let old = cell.load(guard);
         let old = old.as_deref();
-        self.snapshots.iter_mut().for_each(|(_, snapshot)| snapshot.note_change(id, old));
+        for (_, snapshot) in &mut self.snapshots {
+            snapshot.note_change(id, old);
+        }
         let old_rank = old.map_or(ExpiryRank::NONE, ExpiryRank::of);
         let new = record.map(ValueRecord::into_block);
         let new_rank = new.as_ref().map_or(ExpiryRank::NONE, ExpiryRank::of);
@@ -186,8 +187,9 @@ impl ValueTable {
         records.iter().filter(|it| is_live(it)).count() as i64
     }
 
-    /// Frees the first `max` expired records, and the rest of the last one's batch: their order differs
-    /// between replicas. Returns whether all are freed.
+    /// Frees the first `max` expired records, and all others that were written in a batch with the last
+    /// of them, because the order within a batch differs between replicas.
+    /// Returns whether all are freed.
     pub(super) fn remove_expired(&mut self, now_ms: u64, max: usize) -> bool {
         let mut removed = 0;
         let mut last = ExpiryRank::NONE;
@@ -207,7 +209,8 @@ impl ValueTable {
     }
 
     pub(crate) fn next_expiry_ms(&self) -> Option<u64> {
-        Some(self.expiries.earliest()).filter(|it| *it != ExpiryRank::NONE).map(|it| it.at_ms)
+        let earliest = self.expiries.earliest();
+        if earliest == ExpiryRank::NONE { None } else { Some(earliest.at_ms) }
     }
 
     /// Whether more than `count` records have expired by `now_ms`.
@@ -262,24 +265,7 @@ impl ValueTable {
         self.index.order.fill(&Vec::from_iter(0..self.next_id), &self.index.cells);
         true
     }
-}
 
-/// A name that is too long for a string in memory becomes the only member of a set.
-pub(super) fn build_mark(mark: &ValueKey, version: u64, last_name: &[u8]) -> ValueRecord {
-    if last_name.len() <= SMALL_VALUE_BYTES_MAX {
-        return ValueRecord::new(mark, version, NEVER, last_name, None);
-    }
-    let members = Fields::from_iter([(last_name, "")]);
-    ValueRecord::with_fields(mark, version, NEVER, ValueKind::Set, members)
-}
-
-pub(super) fn read_last_name(mark: &ValueRecord) -> Vec<u8> {
-    let members = mark.fields().unwrap_or_default();
-    let member = members.iter().next().map(|(name, _)| name);
-    member.or(mark.data()).unwrap_or_default().to_vec()
-}
-
-impl ValueTable {
     /// Removes all values with the scope of `key`, which has no user.
     pub(super) fn flush(&mut self, key: &ValueKey, version: u64) {
         let scope = ValueKey::join(&[key.scope()]);
@@ -315,7 +301,7 @@ impl ValueTable {
     }
 
     /// Finds the marks among sorted records, before they are added.
-    pub(super) fn load_marks(&mut self, records: &[ValueRecord]) {
+    fn load_marks(&mut self, records: &[ValueRecord]) {
         let reserved = records.iter().rev().take_while(|it| ValueKey::is_reserved(it.name()));
         for record in reserved {
             if let Some(scope) = ValueKey::flushed_scope(record.name()) {
@@ -326,14 +312,14 @@ impl ValueTable {
 
     fn set_mark(&mut self, scope: ValueKey, version: Option<u64>) {
         let mut marks = self.flushes.list().to_vec();
-        marks.retain(|mark| mark.0 != scope);
-        marks.extend(version.map(|version| (scope, version)));
+        marks.retain(|(marked, _)| *marked != scope);
+        if let Some(version) = version {
+            marks.push((scope, version));
+        }
         self.flushes = FlushMarks::new(marks);
         self.index.flushes.store(&self.flushes);
     }
-}
 
-impl ValueTable {
     /// Visits the next `max` records in the order of their names, and returns true after the last.
     /// As in a flush, a mark with this `version` remembers the last name.
     pub(crate) fn trim_next(
@@ -380,5 +366,84 @@ impl ValueTable {
                 self.remove(record.name(), ValueChange::Deleted);
             }
         }
+    }
+}
+
+/// Builds the mark of a flush or a trim. A name that is too long for a string in memory is stored as
+/// the only member of a set.
+fn build_mark(mark: &ValueKey, version: u64, last_name: &[u8]) -> ValueRecord {
+    if last_name.len() <= SMALL_VALUE_BYTES_MAX {
+        return ValueRecord::new(mark, version, NEVER, last_name, None);
+    }
+    let members = Fields::from_iter([(last_name, "")]);
+    ValueRecord::with_fields(mark, version, NEVER, ValueKind::Set, members)
+}
+
+fn read_last_name(mark: &ValueRecord) -> Vec<u8> {
+    let members = mark.fields().unwrap_or_default();
+    let member = members.iter().next().map(|(name, _)| name);
+    member.or(mark.data()).unwrap_or_default().to_vec()
+}
+
+pub(super) type RequestId = [u8; 16];
+/// Sequence number, outcome, version and number.
+pub(super) type EncodedReply = [[u8; 8]; 4];
+/// The place of an id in its block, the time at which it is forgotten, and an [`EncodedReply`].
+pub(super) type BlockRow = [[u8; 8]; 6];
+
+/// The remembered replies to neighbouring request ids, while an entry works on them. They are stored
+/// as one record when the entry needs another block, or ends.
+#[derive(Default)]
+pub(super) struct ReplyBlock {
+    pub(super) first_id: Option<RequestId>,
+    /// In the order of their places.
+    pub(super) rows: Vec<BlockRow>,
+    /// The version and the expiry that the record gets, if it has changed.
+    pub(super) change: Option<(u64, u64)>,
+}
+
+impl ReplyBlock {
+    pub(super) fn find(&self, place: u8) -> Result<usize, usize> {
+        self.rows.binary_search_by_key(&place, |row| row[0][0])
+    }
+}
+
+/// Counts the values of a shard, and those of each namespace.
+#[derive(Default)]
+pub(super) struct ValueCounts {
+    pub(super) values: u64,
+    /// Of the values without a user, by [scope](ValueKey::scope).
+    scopes: BTreeMap<ValueKey, NamespaceStats>,
+}
+
+impl ValueCounts {
+    /// `old` and `new` are the expiry of a name, or `None` if it has no value that counts.
+    pub(super) fn change(&mut self, name: &[u8], old: Option<u64>, new: Option<u64>) {
+        if old == new || ValueKey::is_reserved(name) {
+            return;
+        }
+        self.values = self.values + u64::from(new.is_some()) - u64::from(old.is_some());
+        let Some(scope) = ValueKey::scope_without_user(name) else { return };
+        let stats = match self.scopes.get_mut(scope) {
+            Some(stats) => stats,
+            None => self.scopes.entry(ValueKey::join(&[scope])).or_default(),
+        };
+        stats.values = stats.values + u64::from(new.is_some()) - u64::from(old.is_some());
+        let [old, new] = [old, new].map(|at_ms| at_ms.filter(|at_ms| *at_ms != NEVER));
+        stats.expiring = stats.expiring + u64::from(new.is_some()) - u64::from(old.is_some());
+        stats.expiry_sum_ms += u128::from(new.unwrap_or(0));
+        stats.expiry_sum_ms -= u128::from(old.unwrap_or(0));
+        if stats.values == 0 {
+            self.scopes.remove(scope);
+        }
+    }
+
+    fn of_scope(&self, scope: &[u8]) -> NamespaceStats {
+        self.scopes.get(scope).copied().unwrap_or_default()
+    }
+
+    /// Returns whether the scope had values.
+    fn remove_scope(&mut self, scope: &ValueKey) -> bool {
+        self.scopes.remove(scope).inspect(|stats| self.values -= stats.values).is_some()
     }
 }

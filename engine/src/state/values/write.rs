@@ -33,7 +33,7 @@ impl ValueTable {
     }
 
     /// Calls `execute`, unless the reply to this request, or to a later one with its id, is remembered.
-    pub(super) fn apply_once(
+    fn apply_once(
         &mut self,
         request: Option<([u8; 16], u64)>,
         context: &ApplyContext,
@@ -57,11 +57,7 @@ impl ValueTable {
     }
 
     /// Finds the record of `key`, and removes it if it has expired. So after `None`, the key has no id.
-    pub(super) fn find_live(
-        &mut self,
-        key: &ValueKey,
-        now_ms: u64,
-    ) -> Option<(RecordId, ValueRecord)> {
+    fn find_live(&mut self, key: &ValueKey, now_ms: u64) -> Option<(RecordId, ValueRecord)> {
         let guard = EpochGuard::pin();
         let (id, block) = self.index.find(key.name(), &guard)?;
         let record = ValueRecord::read(&block);
@@ -93,29 +89,26 @@ impl ValueTable {
             }
             _ => {}
         }
-        let decided =
-            decide(write, old.as_ref(), in_entry, position, now_ms).and_then(|(new, number)| {
-                if let Some(new) = &new {
-                    self.check_room(write, old.as_ref(), new)?;
-                }
-                Ok((new, number))
-            });
-        match decided {
-            Ok((None, number)) => {
-                self.remove(key.name(), write.cause_of_removal());
-                ValueReply { number, ..applied }
-            }
-            Ok((new, number)) => {
-                let version = new.as_ref().map_or(0, |it| it.version());
-                self.publish(key, id.zip(old.as_ref()), new);
-                ValueReply { version, number, ..applied }
-            }
-            Err(outcome) => ValueReply::new(outcome, old.map_or(0, |it| it.version())),
+        let refuse =
+            |outcome| ValueReply::new(outcome, old.as_ref().map_or(0, |old| old.version()));
+        let (new, number) = match decide(write, old.as_ref(), in_entry, position, now_ms) {
+            Ok(decided) => decided,
+            Err(outcome) => return refuse(outcome),
+        };
+        let Some(new) = new else {
+            self.remove(key.name(), write.cause_of_removal());
+            return ValueReply { number, ..applied };
+        };
+        if let Err(outcome) = self.check_room(write, old.as_ref(), &new) {
+            return refuse(outcome);
         }
+        let version = new.version();
+        self.publish(key, id.zip(old.as_ref()), Some(new));
+        ValueReply { version, number, ..applied }
     }
 
     /// Replaces `old`, which [`Self::find_live`] has returned, by `new`, and tells the watchers.
-    pub(super) fn publish(
+    fn publish(
         &mut self,
         key: &ValueKey,
         old: Option<(RecordId, &ValueRecord)>,
@@ -149,25 +142,7 @@ impl ValueTable {
         }
         Ok(())
     }
-}
 
-/// A write that needs no more memory is allowed above the limit too.
-pub(super) fn is_within_limit(write: &WriteValue, before: RecordSize, after: RecordSize) -> bool {
-    let count =
-        |it: RecordSize| if write.counts_compactly { it.memory } else { it.format_5_memory };
-    count(after) <= count(before).max(write.memory_bytes_max)
-}
-
-/// A value before the batch, and after the writes so far.
-struct StagedValue {
-    id: Option<RecordId>,
-    old: Option<ValueRecord>,
-    new: Option<ValueRecord>,
-}
-
-type StagedValues<'a> = BTreeMap<&'a ValueKey, StagedValue>;
-
-impl ValueTable {
     /// `in_entry` says where the batch is, if it has a large value.
     pub(in crate::state) fn apply_batch(
         &mut self,
@@ -176,20 +151,28 @@ impl ValueTable {
         context: &ApplyContext,
     ) -> ValueReply {
         self.apply_once(batch.request, context, |table| {
-            match table.stage(batch, in_entry, context) {
-                Ok(staged) => {
-                    Arc::clone(&table.index).write_batch(|| {
-                        for (key, StagedValue { id, old, new }) in staged {
-                            if old != new {
-                                table.publish(key, id.zip(old.as_ref()), new);
-                            }
-                        }
-                    });
-                    ValueReply::new(ValueOutcome::Applied, context.position.get())
-                }
-                Err(refusal) => refusal,
-            }
+            table.execute_batch(batch, in_entry, context)
         })
+    }
+
+    fn execute_batch(
+        &mut self,
+        batch: &ValueBatch,
+        in_entry: Option<RecordRef>,
+        context: &ApplyContext,
+    ) -> ValueReply {
+        let staged = match self.stage(batch, in_entry, context) {
+            Ok(staged) => staged,
+            Err(refusal) => return refusal,
+        };
+        Arc::clone(&self.index).write_batch(|| {
+            for (key, StagedValue { id, old, new }) in staged {
+                if old != new {
+                    self.publish(key, id.zip(old.as_ref()), new);
+                }
+            }
+        });
+        ValueReply::new(ValueOutcome::Applied, context.position.get())
     }
 
     fn stage<'a>(
@@ -198,19 +181,14 @@ impl ValueTable {
         in_entry: Option<RecordRef>,
         context: &ApplyContext,
     ) -> Result<StagedValues<'a>, ValueReply> {
+        let position = context.position.get();
         let mut staged = StagedValues::new();
         for (number, (write, in_entry)) in (0..).zip(locate_writes(&batch.writes, in_entry)) {
             let value = staged.entry(&write.key).or_insert_with(|| {
                 let (id, old) = self.find_live(&write.key, context.now_ms).unzip();
                 StagedValue { id, new: old.clone(), old }
             });
-            match decide(
-                write,
-                value.new.as_ref(),
-                in_entry,
-                context.position.get(),
-                context.now_ms,
-            ) {
+            match decide(write, value.new.as_ref(), in_entry, position, context.now_ms) {
                 Ok((new, _)) => value.new = new,
                 Err(ValueOutcome::NotFound) => {}
                 Err(outcome) => {
@@ -246,68 +224,7 @@ impl ValueTable {
         }
         Ok(())
     }
-}
 
-/// The name of the field with the two bounds of the tickets. It is the first field.
-const BOUNDS_FIELD: &[u8] = b"";
-
-/// What a shard remembers of the steps of one origin.
-#[derive(Debug, Default)]
-pub struct StoredReplies {
-    /// 0 if the shard remembers nothing.
-    pub version: u64,
-    /// See [`NewStoredReplies::answered_below`].
-    pub answered_below: u64,
-    /// Stored replies with lower tickets may have been dropped for lack of room.
-    pub forgotten_below: u64,
-    fields: Fields,
-}
-
-impl StoredReplies {
-    pub(crate) fn read(record: Option<&ValueRecord>) -> Self {
-        let Some(record) = record else { return Self::default() };
-        let fields = record.fields().unwrap_or_default().into_owned();
-        let mut bounds = fields.get(BOUNDS_FIELD).unwrap_or_default().chunks(8).map(read_ticket);
-        let answered_below = bounds.next().unwrap_or(0);
-        let forgotten_below = bounds.next().unwrap_or(0);
-        Self { version: record.version(), answered_below, forgotten_below, fields }
-    }
-
-    /// The [`NewStoredReplies::data`] that is still kept.
-    pub fn parts(&self) -> impl Iterator<Item = &[u8]> {
-        self.fields.iter().skip(1).map(|(_, data)| data)
-    }
-
-    /// Returns the fields with `new`, and without the parts that are answered or too old.
-    fn add(&self, new: &NewStoredReplies) -> Fields {
-        let answered_below = self.answered_below.max(new.answered_below);
-        let mut forgotten_below = self.forgotten_below;
-        let mut bytes = self.fields.encoded_len() + new.data.len();
-        // An empty value removes its field.
-        let mut changes = Vec::<(&[u8], &[u8])>::new();
-        for (name, data) in self.fields.iter().skip(1) {
-            let last_ticket = read_ticket(name);
-            if last_ticket >= answered_below && bytes <= ORIGIN_REPLIES_BYTES_MAX {
-                break;
-            }
-            forgotten_below = forgotten_below.max(last_ticket.saturating_add(1));
-            bytes -= name.len() + data.len();
-            changes.push((name, &[]));
-        }
-        let name = new.last_ticket.to_be_bytes();
-        let bounds = [answered_below, forgotten_below].map(u64::to_be_bytes);
-        changes.push((&name, &new.data));
-        changes.push((BOUNDS_FIELD, bounds.as_flattened()));
-        let changes = Fields::from_iter(changes);
-        self.fields.merge(&changes, |_, given| Some(given).filter(|data| !data.is_empty()))
-    }
-}
-
-fn read_ticket(bytes: &[u8]) -> u64 {
-    bytes.try_into().map_or(0, u64::from_be_bytes)
-}
-
-impl ValueTable {
     /// `in_entry` says where the first large value is.
     pub(in crate::state) fn apply_effects(
         &mut self,
@@ -372,4 +289,79 @@ impl ValueTable {
         let until_ms = context.now_ms.saturating_add(VALUE_REPLY_LIFE_MS);
         self.insert(ValueRecord::with_fields(&key, version, until_ms, ValueKind::Hash, fields));
     }
+}
+
+/// A write that needs no more memory is allowed above the limit too.
+fn is_within_limit(write: &WriteValue, before: RecordSize, after: RecordSize) -> bool {
+    let count =
+        |it: RecordSize| if write.counts_compactly { it.memory } else { it.format_5_memory };
+    count(after) <= count(before).max(write.memory_bytes_max)
+}
+
+/// A value before the batch, and after the writes so far.
+struct StagedValue {
+    id: Option<RecordId>,
+    old: Option<ValueRecord>,
+    new: Option<ValueRecord>,
+}
+
+type StagedValues<'a> = BTreeMap<&'a ValueKey, StagedValue>;
+
+/// The name of the field with the two bounds of the tickets. It is the first field.
+const BOUNDS_FIELD: &[u8] = b"";
+
+/// What a shard remembers of the steps of one origin.
+#[derive(Debug, Default)]
+pub struct StoredReplies {
+    /// 0 if the shard remembers nothing.
+    pub version: u64,
+    /// See [`NewStoredReplies::answered_below`].
+    pub answered_below: u64,
+    /// Stored replies with lower tickets may have been dropped for lack of room.
+    pub forgotten_below: u64,
+    fields: Fields,
+}
+
+impl StoredReplies {
+    pub(crate) fn read(record: Option<&ValueRecord>) -> Self {
+        let Some(record) = record else { return Self::default() };
+        let fields = record.fields().unwrap_or_default().into_owned();
+        let mut bounds = fields.get(BOUNDS_FIELD).unwrap_or_default().chunks(8).map(read_ticket);
+        let answered_below = bounds.next().unwrap_or(0);
+        let forgotten_below = bounds.next().unwrap_or(0);
+        Self { version: record.version(), answered_below, forgotten_below, fields }
+    }
+
+    /// The [`NewStoredReplies::data`] that is still kept.
+    pub fn parts(&self) -> impl Iterator<Item = &[u8]> {
+        self.fields.iter().skip(1).map(|(_, data)| data)
+    }
+
+    /// Returns the fields with `new`, and without the parts that are answered or too old.
+    fn add(&self, new: &NewStoredReplies) -> Fields {
+        let answered_below = self.answered_below.max(new.answered_below);
+        let mut forgotten_below = self.forgotten_below;
+        let mut bytes = self.fields.encoded_len() + new.data.len();
+        // An empty value removes its field.
+        let mut changes = Vec::<(&[u8], &[u8])>::new();
+        for (name, data) in self.fields.iter().skip(1) {
+            let last_ticket = read_ticket(name);
+            if last_ticket >= answered_below && bytes <= ORIGIN_REPLIES_BYTES_MAX {
+                break;
+            }
+            forgotten_below = forgotten_below.max(last_ticket.saturating_add(1));
+            bytes -= name.len() + data.len();
+            changes.push((name, &[]));
+        }
+        let name = new.last_ticket.to_be_bytes();
+        let bounds = [answered_below, forgotten_below].map(u64::to_be_bytes);
+        changes.push((&name, &new.data));
+        changes.push((BOUNDS_FIELD, bounds.as_flattened()));
+        let changes = Fields::from_iter(changes);
+        self.fields.merge(&changes, |_, given| Some(given).filter(|data| !data.is_empty()))
+    }
+}
+
+fn read_ticket(bytes: &[u8]) -> u64 {
+    bytes.try_into().map_or(0, u64::from_be_bytes)
 }

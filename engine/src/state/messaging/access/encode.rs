@@ -122,11 +122,15 @@ impl AccessBucket {
         for (user, RecipientSet(hashes)) in &self.recipients {
             begin_record(out, RECIPIENTS, user);
             put_count(out, hashes.len());
-            hashes.iter().for_each(|hash| out.put_u32_le(*hash));
+            for hash in hashes.iter() {
+                out.put_u32_le(*hash);
+            }
         }
         for (user, paid_at_ns) in &self.paid_at_ns {
             begin_record(out, DEBTS, user);
-            paid_at_ns.iter().for_each(|at_ns| put_varint(out, *at_ns));
+            for at_ns in paid_at_ns.iter() {
+                put_varint(out, *at_ns);
+            }
         }
         for (user, ledgers) in &self.ledgers {
             for ((device, kind), ledger) in ledgers {

@@ -90,7 +90,9 @@ impl AccessList {
         }
         let mut counts = self.counts.into_iter().zip(counts_before);
         if counts.any(|(count, before)| count > before.max(change.users_max)) {
-            undo.into_iter().rev().for_each(|(user, marks)| self.set_marks(user, marks));
+            for (user, marks) in undo.into_iter().rev() {
+                self.set_marks(user, marks);
+            }
             return CommandStatus::TooLarge;
         }
         let policy = change.policy.unwrap_or(self.policy);

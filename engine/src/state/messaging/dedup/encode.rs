@@ -76,7 +76,9 @@ pub(crate) fn encode_dedup_index(out: &mut BytesMut, window: &DedupWindow, files
         out.put_u64_le(slice.ids);
     }
     put_count(out, files.len());
-    files.iter().for_each(|number| out.put_u64_le(*number));
+    for number in files {
+        out.put_u64_le(*number);
+    }
 }
 
 pub(crate) fn decode_dedup_index(bytes: Bytes) -> Result<DedupIndex, DecodeError> {

@@ -206,7 +206,9 @@ impl HotSpace {
 
     /// Gives all blocks back. No index may refer to them.
     pub(super) fn release(self, arena: &Arena) {
-        self.blocks.into_iter().for_each(|block| arena.free(block));
+        for block in self.blocks {
+            arena.free(block);
+        }
     }
 }
 

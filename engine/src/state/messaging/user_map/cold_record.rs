@@ -77,7 +77,9 @@ pub(super) fn pack_list(out: &mut Vec<u8>, list: &StoredDeviceList<'_>) {
     put_number(out, list.version);
     if let Some(devices) = &list.devices {
         put_number(out, devices.len() as u64);
-        devices.iter().for_each(|number| put_number(out, *number));
+        for number in devices.iter() {
+            put_number(out, *number);
+        }
     }
 }
 

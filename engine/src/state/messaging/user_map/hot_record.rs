@@ -221,7 +221,9 @@ impl HotDevice<'_> {
     #[inline]
     pub(super) fn reset(self, number: u16) {
         self.0[0].store(Self::NUMBER.insert(0, number.into()), Relaxed);
-        self.0[1..].iter().for_each(|word| word.store(0, Relaxed));
+        for word in &self.0[1..] {
+            word.store(0, Relaxed);
+        }
     }
 
     #[inline(always)]

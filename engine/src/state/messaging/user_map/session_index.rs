@@ -83,7 +83,9 @@ impl SessionIndex {
 
     /// Sets the key of the keyed hash. The map must be empty.
     pub(super) fn set_secret(&self, secret: HashSecret) {
-        self.secret.iter().zip(secret).for_each(|(word, value)| word.store(value, Relaxed));
+        for (word, value) in self.secret.iter().zip(secret) {
+            word.store(value, Relaxed);
+        }
     }
 
     #[inline(always)]
@@ -129,7 +131,9 @@ impl SessionIndex {
         let block = self.tables.take(entries_for(users));
         let table = self.table_in(block);
         table.0.iter().for_each(|word| word.store(0, Relaxed));
-        entries.iter().for_each(|entry| table.insert(entry.hash(), entry.address()));
+        for entry in entries {
+            table.insert(entry.hash(), entry.address());
+        }
         let old = self.table_block(bucket);
         let word = block.address << ORDER_BITS | u64::from(block.order);
         seqlock::write(self.version(bucket), || self.heads[bucket].table.store(word, Relaxed));

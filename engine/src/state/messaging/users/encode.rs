@@ -121,7 +121,9 @@ fn encode_device(
     }
     if !device.mailbox.is_empty() {
         put_count(out, device.mailbox.len());
-        device.mailbox.iter().for_each(|message| encode_message(out, message, on_location));
+        for message in device.mailbox.iter() {
+            encode_message(out, message, on_location);
+        }
     }
     if let Some(keys) = &device.keys {
         keys.encode_claims(out);
