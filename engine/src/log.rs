@@ -241,7 +241,8 @@ impl Log {
         }
     }
 
-    /// Like [`Self::append`], but has no callback, and returns a refusal at once. If the write fails, later calls get its error.
+    /// Like [`Self::append`], but has no callback, and returns a refusal at once. If the write fails,
+    /// later calls get its error.
     pub(crate) fn append_in_background(&self, records: Vec<Record>) -> Result<(), AppendError> {
         self.append_without_callback(records, append::check_room)
     }
