@@ -10,7 +10,7 @@
 //! ```
 //! Each thread has its own user and makes one call at a time. So a kill leaves at most one call per
 //! thread with an unknown outcome. This program tests the death of a process. Power cuts are
-//! simulated by `tests/crash.rs`.
+//! simulated by `tests/engine/crash.rs`.
 
 use std::{
     collections::BTreeMap,
@@ -190,7 +190,10 @@ fn record_line(expected: &mut [ExpectedUser], line: &str) -> Option<()> {
     let mut number = || words.next()?.parse::<u64>().ok();
     match what {
         "claim?" => user.is_claiming = true,
-        "claim!" => (user.is_claiming, user.epoch) = (false, number()?),
+        "claim!" => {
+            user.epoch = number()?;
+            user.is_claiming = false;
+        }
         "ack?" => user.acking = Some(number()?),
         "ack!" => {
             let seq = number()?;
@@ -199,10 +202,11 @@ fn record_line(expected: &mut [ExpectedUser], line: &str) -> Option<()> {
         }
         "send?" => user.sending = Some(number()?),
         "send!" => {
-            let (number, seq) = (number()?, number()?);
+            let sent = number()?;
+            let seq = number()?;
             user.sending = None;
             if seq > 0 {
-                user.messages.insert(seq, number);
+                user.messages.insert(seq, sent);
             }
         }
         _ => return None,
@@ -233,10 +237,13 @@ fn check_user(store: &Store, thread: u64, expected: &mut ExpectedUser) -> Result
     let acked = expected.acking.take();
     let sent = expected.sending.take();
     let unknown_calls = [acked.is_some(), sent.is_some(), expected.is_claiming];
-    if let Some(seq) = acked.filter(|_| found != expected.messages) {
+    if let Some(seq) = acked
+        && found != expected.messages
+    {
         expected.messages.retain(|waiting, _| *waiting > seq);
     }
-    if let Some((seq, number)) = found.last_key_value().filter(|(_, number)| Some(**number) == sent)
+    if let Some((seq, number)) = found.last_key_value()
+        && Some(*number) == sent
     {
         expected.messages.insert(*seq, *number);
     }
@@ -253,6 +260,7 @@ fn check_user(store: &Store, thread: u64, expected: &mut ExpectedUser) -> Result
     if !is_right {
         return Err(format!("epoch is {epoch}, expected {}", expected.epoch).into());
     }
-    (expected.is_claiming, expected.epoch) = (false, epoch);
+    expected.is_claiming = false;
+    expected.epoch = epoch;
     Ok(unknown_calls.into_iter().map(u64::from).sum())
 }

@@ -30,7 +30,7 @@
 //! | the path of an append | `append`, `group_commit`, `writer` |
 //! | how a log is opened, and where a torn last frame is cut off | `recovery` |
 //! | how purged entries leave the disk | `upkeep`, `segment_pool` |
-//! | how a stalled disk and damaged segments are noticed | `health` |
+//! | how a stalled disk and damaged segments are noticed | `upkeep` |
 //! | the format on disk | `frame`, `record`, `segment_header`, and `docs/file-format.md` |
 
 mod append;
@@ -43,7 +43,6 @@ mod format_tests;
 mod frame;
 mod group_commit;
 mod group_state;
-mod health;
 mod index;
 pub mod inspect;
 pub mod limits;
@@ -76,11 +75,11 @@ pub use deferred_write::DeferredWrite;
 pub use error::{AppendError, FileError, LogOpenError, ReadError};
 pub use frame::LogPlace;
 pub use group_state::GroupState;
-pub use health::WriteProgress;
 pub use options::{LogOptions, WriteMethod, WriterMode};
 pub use read::PinnedEntry;
 pub use record::Record;
 pub use stats::{LogStats, OldestSegment, Space, SpaceLevel};
+pub use upkeep::WriteProgress;
 pub use writer::LogStep;
 
 pub(crate) use options::LogUse;
@@ -242,18 +241,17 @@ impl Log {
         }
     }
 
-    /// Like [`Self::append`], but returns a refusal. If the write fails, later calls get its error.
+    /// Like [`Self::append`], but has no callback, and returns a refusal at once. If the write fails,
+    /// later calls get its error.
     pub(crate) fn append_in_background(&self, records: Vec<Record>) -> Result<(), AppendError> {
-        let known = append::append(self.shared(), records, Box::new(drop));
-        self.shared().queue_changed.notify_all();
-        known.map_or(Ok(()), |(_, result)| result)
+        self.append_without_callback(records, append::check_room)
     }
 
     /// If the log has room for an entry of about `wanted` bytes, returns how many it may have. The
     /// caller can then [append it](Self::append_admitted) later, before any other entry.
     pub(crate) fn admit_entry(&self, wanted: usize) -> Option<usize> {
         let shared = self.shared();
-        let queue = self.shared().queue.lock();
+        let queue = shared.queue.lock();
         let bytes = wanted.min(limits::payload_bytes_max(shared.options.segment_bytes) / 4);
         let has_room = append::check_room(shared, &queue, bytes as u64, true).is_ok();
         (has_room && queue.closed.is_none()).then_some(bytes)
@@ -262,10 +260,20 @@ impl Log {
     /// Like [`Self::append_in_background`], for records that callers already rely on. A full disk
     /// does not refuse them.
     pub(crate) fn append_admitted(&self, records: Vec<Record>) -> Result<(), AppendError> {
-        let known =
-            append::append_checked(self.shared(), records, Box::new(drop), |_, _, _, _| Ok(()));
+        self.append_without_callback(records, |_, _, _, _| Ok(()))
+    }
+
+    fn append_without_callback(
+        &self,
+        records: Vec<Record>,
+        check_room: append::RoomCheck,
+    ) -> Result<(), AppendError> {
+        let finished = append::append_checked(self.shared(), records, Box::new(drop), check_room);
         self.shared().queue_changed.notify_all();
-        known.map_or(Ok(()), |(_, result)| result)
+        match finished {
+            Some((_, result)) => result,
+            None => Ok(()),
+        }
     }
 
     /// From now on, the newest entries stay in memory. A node's log always does that.
@@ -427,7 +435,7 @@ impl Drop for LogHandle {
         self.shared.segment_pool.stop();
         let _ = threads.segment_pool.join();
         let has_failed = matches!(self.shared.queue.lock().closed, Some(AppendError::Poisoned(_)));
-        if let Some(writer) = self.writer.try_lock().filter(|_| !has_failed) {
+        if !has_failed && let Some(writer) = self.writer.try_lock() {
             let _ = self.shared.segment_pool.mark.update(writer.closing_mark());
         }
     }

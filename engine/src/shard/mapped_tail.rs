@@ -20,11 +20,14 @@ use crate::{
     codec::ByteReader,
     command::{EntryReader, set_command_count},
     fs::{FileHandle, Files, OpenMode, map::map_writable, read_whole},
-    limits::{MAPPED_TAIL_BYTES, OLD_MAPPED_TAIL_BYTES},
+    limits::MAPPED_TAIL_BYTES,
     log::{FileError, Log, LogOpenError},
     os,
     storage::owner::MAPPED_TAIL_FILE,
 };
+
+/// The size that release 0.3.0 gave the mapped tail.
+const OLD_MAPPED_TAIL_BYTES: usize = 4 * 1024 * 1024;
 
 const HEAD_BYTES: usize = 16;
 
@@ -155,7 +158,9 @@ fn read_record(reader: &mut ByteReader) -> Option<(u64, Bytes)> {
 /// An entry that gets further commands begins with one.
 fn join_entry(records: &[(u64, Bytes)]) -> Bytes {
     let mut entry = BytesMut::new();
-    records.iter().for_each(|(_, payload)| entry.extend_from_slice(payload));
+    for (_, payload) in records {
+        entry.extend_from_slice(payload);
+    }
     if records.len() > 1 {
         set_command_count(&mut entry, u16::try_from(records.len()).unwrap_or(u16::MAX));
     }

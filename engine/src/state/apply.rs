@@ -3,22 +3,27 @@
 //! A command that is refused gets a reply with a status; that is not an error. An entry that cannot
 //! be decoded or that is out of order is an error, and changes nothing.
 
-use std::{cell::Cell, sync::atomic::Ordering};
+use std::{
+    cell::Cell,
+    sync::{Arc, atomic::Ordering},
+};
 
 use smallvec::SmallVec;
 use thiserror::Error;
 
 use super::{
-    ApplyContext, CommandHashes, ReplicatedState,
+    ApplyContext, ClusterInfo, CommandHashes, MetaState, ReplicatedState,
     messaging::{dedup::MessageIdHash, mailboxes::EnqueueChecks},
 };
 use crate::{
     DecodeError, EntryPayload, FORMAT_LISTED_DEVICES, KeyRouting, LogId, META_GROUP, Position,
-    command::{Command, DecodedCommand, EntryReader, Init, RecordRef, Rules, ValueOperation},
+    command::{
+        Command, DecodedCommand, EntryReader, Init, InitCluster, RecordRef, Rules, ValueOperation,
+    },
     dates::{CorrectDate, subtract_offset},
     limits::{
         EXPIRED_VALUES_PER_ENTRY, EXPIRED_VALUES_PER_PACED_COMMAND, GENERATION_MAX,
-        PREFETCH_COMMANDS,
+        PREFETCH_COMMANDS, SHARDS_MAX,
     },
     planted,
     reply::{CommandStatus, Reply},
@@ -59,7 +64,9 @@ impl ReplicatedState {
         at: LogId,
         payload: &EntryPayload,
     ) -> Result<Vec<Reply>, ApplyError> {
-        if let Some(applied) = self.header.read().applied.filter(|applied| at <= *applied) {
+        if let Some(applied) = self.applied()
+            && at <= applied
+        {
             return Err(ApplyError::OutOfOrder { at, applied });
         }
         let mut replies = Vec::new();
@@ -99,25 +106,27 @@ impl ReplicatedState {
             (previous_ms, header.log_time_ms, header.rules, header.format)
         };
         self.dedup.lock().forget_old_slices(now_ms, &rules);
-        self.retire_revocations(now_ms, format);
-        self.drop_expired(previous_ms, now_ms, &rules, format);
+        self.logins().retire_revocations(now_ms, format, self.range());
+        self.mailboxes().drop_expired(previous_ms, now_ms, &rules, format);
         now_ms
     }
 
-    /// Frees more expired values than single writes can add: each adds a value and a reply. Returns
-    /// whether all are freed.
+    /// Frees more expired values than the entry's `writes` can add: each write adds a value and a reply.
+    /// Returns true if no expired value is left.
     fn free_values_for_entry(&self, now_ms: u64, writes: usize) -> bool {
         self.values.advance(now_ms, EXPIRED_VALUES_PER_ENTRY + 2 * writes)
     }
 
-    /// Applies the command at `place` of an entry that is still being written. It must be a tick, or
-    /// a write of a small value without a request id.
+    /// Applies the command at `place` of an entry that is still being written. The command must be a
+    /// tick, or a write of a small value without a request id.
     ///
-    /// Also returns whether the entry may get more commands. Unless it is paced, a longer entry would
-    /// free more expired values at its start, so a replay ends in the same state only if none is left.
+    /// Also returns whether the entry may get more commands. In a replay, a longer entry frees more
+    /// expired values at its start. So an entry may grow only if it is paced, or if no expired value is
+    /// left. Otherwise the replay would end in another state.
     pub(crate) fn apply_next(
         &self,
-        (at, place): (LogId, u16),
+        at: LogId,
+        place: u16,
         stamp_ms: u64,
         is_paced: bool,
         command: Command,
@@ -142,7 +151,8 @@ impl ReplicatedState {
         is_paced: bool,
         mut commands: Vec<DecodedCommand>,
     ) -> Vec<Reply> {
-        let writes = commands.iter().map(|it| it.command.value_writes().len().max(1)).sum();
+        let writes =
+            commands.iter().map(|decoded| decoded.command.value_writes().len().max(1)).sum();
         let now_ms = self.begin_entry(stamp_ms);
         if !is_paced {
             self.free_values_for_entry(now_ms, writes);
@@ -150,12 +160,13 @@ impl ReplicatedState {
         let mut replies = Vec::with_capacity(commands.len());
         let was_copy = self.is_unsealed_copy();
         let mut context = self.build_context(now_ms);
-        for commands in commands.chunks_mut(PREFETCH_COMMANDS) {
-            let hashes = self.prefetch(commands);
-            for (decoded, hashes) in commands.iter_mut().zip(&hashes) {
-                // The callers get the predecessor's replies to a sealing entry, and it refuses the
-                // rest.
-                if was_copy && !self.is_unsealed_copy() && decoded.command.routing_key().is_some() {
+        for chunk in commands.chunks_mut(PREFETCH_COMMANDS) {
+            let chunk_hashes = self.prefetch(chunk);
+            for (decoded, hashes) in chunk.iter_mut().zip(&chunk_hashes) {
+                // The predecessor answers the entry that seals a hand-over, and refuses the commands for
+                // the successor after the seal. So the successor must not apply them either.
+                let is_after_seal = was_copy && !self.is_unsealed_copy();
+                if is_after_seal && decoded.command.routing_key().is_some() {
                     replies.push(decoded.command.build_refusal(CommandStatus::Unavailable));
                     continue;
                 }
@@ -165,7 +176,7 @@ impl ReplicatedState {
                 let place = u16::try_from(replies.len()).unwrap_or(u16::MAX);
                 context.hashes = *hashes;
                 replies.push(self.apply_command(at, place, &mut context, decoded));
-                // The commands that are prefetched leave the header alone. Any other may change it.
+                // A command with a prefetched user never changes the header. Any other command may.
                 if hashes.user.is_none() {
                     context = self.build_context(now_ms);
                 }
@@ -203,11 +214,15 @@ impl ReplicatedState {
             hashes.user = Some(user.hashes);
             users.push(user);
             hashes.message_id =
-                decoded.command.message().map(|it| MessageIdHash::of(&key, it, format));
+                decoded.command.message().map(|message| MessageIdHash::of(&key, message, format));
         }
         if users.len() > 1 {
             let dedup = self.dedup.lock();
-            hashes.iter().filter_map(|it| it.message_id.as_ref()).for_each(|id| dedup.prefetch(id));
+            for command_hashes in &hashes {
+                if let Some(id) = &command_hashes.message_id {
+                    dedup.prefetch(id);
+                }
+            }
             drop(dedup);
             self.users.prefetch(&users);
         }
@@ -224,6 +239,7 @@ impl ReplicatedState {
             position: Position::NONE,
             rules: header.rules,
             format: header.format,
+            dedup_key: header.dedup_key,
             group: header.group,
             is_initialized: header.is_initialized,
             generation: header.generation,
@@ -234,8 +250,7 @@ impl ReplicatedState {
         }
     }
 
-    /// The functions of rare commands are `#[inline(never)]`. Otherwise they all become part of
-    /// this function, which then takes long to optimize.
+    /// Checks and applies one command, and converts the times in it between dates and log time.
     fn apply_command(
         &self,
         at: LogId,
@@ -243,8 +258,8 @@ impl ReplicatedState {
         context: &mut ApplyContext,
         decoded: &mut DecodedCommand,
     ) -> Reply {
-        let position = Position::new(context.generation, at.index, place).unwrap_or(Position::NONE);
-        context.position = position;
+        context.position =
+            Position::new(context.generation, at.index, place).unwrap_or(Position::NONE);
         let context = &*context;
         let DecodedCommand { ref mut command, record } = *decoded;
         // `EntryBuilder` has checked the command, but another program may have written the log.
@@ -255,16 +270,39 @@ impl ReplicatedState {
             return self.apply_meta(context, command);
         }
         command.shift_expiry_dates(context.offset_ms);
+        let mut reply = self.dispatch(context, command, record);
+        if context.has_date_corrections
+            && let Reply::Enqueued(enqueued) = &mut reply
+        {
+            let calendar = &self.header.read().calendar;
+            calendar.convert_message(&mut enqueued.enqueued_at_ms, &mut enqueued.expires_at_ms);
+        }
+        if context.expired_messages.get() > 0 {
+            self.expired_messages.fetch_add(context.expired_messages.take(), Ordering::Relaxed);
+        }
+        reply
+    }
+
+    /// Calls the function of a command for a shard.
+    ///
+    /// The functions of rare commands are `#[inline(never)]`. Otherwise they all become part of
+    /// this function, which then takes long to optimize.
+    fn dispatch(
+        &self,
+        context: &ApplyContext,
+        command: &Command,
+        record: Option<RecordRef>,
+    ) -> Reply {
         // The decoder has found the record of each command that has a body.
         let body = record.unwrap_or(RecordRef { offset: 0, len: 0, crc: 0 });
-        let mut reply = match &*command {
+        match command {
             Command::Init(c) => Reply::Done(self.init(c)),
             Command::Tick => Reply::Done(CommandStatus::Ok),
             Command::CorrectDate(c) => Reply::Done(self.correct_date(context.now_ms, *c)),
             command if !context.is_initialized || !self.owns(context, command) => {
                 command.build_refusal(CommandStatus::Unavailable)
             }
-            Command::HandOver(c) => Reply::Done(self.apply_hand_over(*c, position.get())),
+            Command::HandOver(c) => Reply::Done(self.apply_hand_over(*c, context.position.get())),
             Command::UseHashTags => {
                 self.header.write().key_routing = KeyRouting::HashTag;
                 Reply::Done(CommandStatus::Ok)
@@ -272,33 +310,39 @@ impl ReplicatedState {
             Command::SetRules(c) => Reply::Done(self.set_rules(c)),
             Command::RaiseFormat(c) => Reply::Done(self.raise_shard_format(context, c.to)),
             Command::RequireFormat(c) => Reply::Done(self.raise_shard_format(context, c.format)),
-            Command::Claim(c) => Reply::Claimed(self.claim(context, c)),
-            Command::ClaimWithToken(c) => Reply::Claimed(self.claim_with_token(context, c)),
-            Command::Release(c) => Reply::Released(self.release(context, c)),
-            Command::Unregister(c) => Reply::Unregistered(self.unregister(c)),
-            Command::ForgetPushToken(c) => Reply::Done(self.forget_push_token(c)),
-            Command::Revoke(c) => Reply::Revoked(self.revoke(context, c)),
-            Command::Erase(c) => Reply::Erased(self.erase(context, c)),
-            Command::Sweep(c) => Reply::Swept(self.sweep(context, c)),
-            Command::Ack(c) => Reply::Acked(self.ack(context, c)),
-            Command::Purge(c) => Reply::Purged(self.purge(context, c)),
-            Command::ClaimKey(c) => Reply::KeyClaimed(self.claim_key(context, c)),
-            Command::SetDeviceList(c) => Reply::Done(self.set_device_list(c)),
-            Command::SetListedDevices(c) => Reply::Done(self.set_listed_devices(c)),
-            Command::Access(user, c) => Reply::Done(self.apply_access(context, user, c)),
-            Command::Enqueue(c) => self.enqueue(context, c, EnqueueChecks::default(), body),
+            Command::Claim(c) => Reply::Claimed(self.sessions().claim(context, c)),
+            Command::ClaimWithToken(c) => {
+                Reply::Claimed(self.logins().claim_with_token(context, c))
+            }
+            Command::Release(c) => Reply::Released(self.sessions().release(context, c)),
+            Command::Unregister(c) => Reply::Unregistered(self.sessions().unregister(c)),
+            Command::ForgetPushToken(c) => Reply::Done(self.sessions().forget_push_token(c)),
+            Command::Revoke(c) => Reply::Revoked(self.logins().revoke(context, c)),
+            Command::Erase(c) => Reply::Erased(self.logins().erase(context, c, &self.values)),
+            Command::Sweep(c) => Reply::Swept(self.sessions().sweep(context, c)),
+            Command::Ack(c) => Reply::Acked(self.mailboxes().ack(context, c)),
+            Command::Purge(c) => Reply::Purged(self.mailboxes().purge(context, c)),
+            Command::ClaimKey(c) => Reply::KeyClaimed(self.device_keys().claim_key(context, c)),
+            Command::SetDeviceList(c) => Reply::Done(self.device_keys().set_device_list(c)),
+            Command::SetListedDevices(c) => Reply::Done(self.device_keys().set_listed_devices(c)),
+            Command::Access(user, c) => Reply::Done(self.access.write().apply(context, user, c)),
+            Command::Enqueue(c) => {
+                self.mailboxes().enqueue(context, c, EnqueueChecks::default(), body)
+            }
             Command::EnqueueForDevices(c) => {
                 let device_list_version = Some(c.device_list_version);
                 let checks = EnqueueChecks { device_list_version, default_policy: None };
-                self.enqueue(context, &c.enqueue, checks, body)
+                self.mailboxes().enqueue(context, &c.enqueue, checks, body)
             }
             Command::EnqueueFromUser(c) => {
                 let device_list_version = c.device_list_version;
-                let policy = c.default_policy;
-                let checks = EnqueueChecks { device_list_version, default_policy: Some(policy) };
-                self.enqueue(context, &c.enqueue, checks, body)
+                let default_policy = Some(c.default_policy);
+                let checks = EnqueueChecks { device_list_version, default_policy };
+                self.mailboxes().enqueue(context, &c.enqueue, checks, body)
             }
-            Command::PublishKeys(c) => Reply::Done(self.publish_keys(context, c, body)),
+            Command::PublishKeys(c) => {
+                Reply::Done(self.device_keys().publish_keys(context, c, body))
+            }
             Command::WriteValue(c) => {
                 let mut reply = self.values.table.lock().apply(c, record, context);
                 if matches!(c.operation, ValueOperation::Flush) {
@@ -327,34 +371,58 @@ impl ReplicatedState {
             | Command::Cell(_)
             | Command::SetIntent(_)
             | Command::RemoveApiKey(_) => command.build_refusal(CommandStatus::Invalid),
-        };
-        if context.has_date_corrections
-            && let Reply::Enqueued(it) = &mut reply
-        {
-            let calendar = &self.header.read().calendar;
-            calendar.convert_message(&mut it.enqueued_at_ms, &mut it.expires_at_ms);
         }
-        if context.expired_messages.get() > 0 {
-            self.expired_messages.fetch_add(context.expired_messages.take(), Ordering::Relaxed);
+    }
+
+    #[inline(never)]
+    fn apply_meta(&self, context: &ApplyContext, command: &Command) -> Reply {
+        let mut meta = self.meta.write();
+        let mut next = Arc::unwrap_or_clone(Arc::clone(&meta));
+        let reply = match command {
+            Command::Tick => Reply::Done(CommandStatus::Ok),
+            Command::CorrectDate(c) => Reply::Done(self.correct_date(context.now_ms, *c)),
+            Command::InitCluster(c) => Reply::Done(self.init_cluster(&mut next, c)),
+            other => next.apply(context, other),
+        };
+        if next != **meta {
+            next.set_version(context.position.get(), &meta);
+            *meta = Arc::new(next);
         }
         reply
     }
 
+    fn init_cluster(&self, meta: &mut MetaState, command: &InitCluster) -> CommandStatus {
+        let InitCluster { cluster_id, shards, generation } = *command;
+        if !shards.is_power_of_two() || shards > SHARDS_MAX || generation > GENERATION_MAX {
+            return CommandStatus::Invalid;
+        }
+        meta.cluster.get_or_insert(ClusterInfo { cluster_id, shards });
+        let mut header = self.header.write();
+        if !header.is_initialized || generation > header.generation {
+            header.is_initialized = true;
+            header.generation = generation;
+        }
+        CommandStatus::Ok
+    }
+
     #[inline(never)]
-    pub(super) fn correct_date(&self, now_ms: u64, command: CorrectDate) -> CommandStatus {
+    fn correct_date(&self, now_ms: u64, command: CorrectDate) -> CommandStatus {
         self.header.write().calendar.correct(now_ms, command);
         self.values.set_date_offset(command.offset_ms);
         CommandStatus::Ok
     }
 
+    /// True if the user or the keys of `command` lie in the range of this shard.
     fn owns(&self, context: &ApplyContext, command: &Command) -> bool {
-        let owns_all = match (command, command.value_writes()) {
-            (Command::StepEffects(effects), _) => effects.keys().all(|key| self.owns_value(key)),
-            (_, []) => match context.hashes.user {
-                Some(hashes) => self.range().contains_hash(|| hashes.fixed),
-                None => command.routing_key().is_none_or(|user| self.range().contains(user)),
-            },
-            (_, writes) => writes.iter().all(|write| self.owns_value(&write.key)),
+        let writes = command.value_writes();
+        let owns_all = if let Command::StepEffects(effects) = command {
+            effects.keys().all(|key| self.owns_value(key))
+        } else if !writes.is_empty() {
+            writes.iter().all(|write| self.owns_value(&write.key))
+        } else if let Some(hashes) = context.hashes.user {
+            self.range().contains_hash(|| hashes.fixed)
+        } else {
+            command.routing_key().is_none_or(|user| self.range().contains(user))
         };
         owns_all || planted::WRITE_AFTER_SEAL.is_planted()
     }
@@ -388,9 +456,10 @@ impl ReplicatedState {
     }
 
     fn raise_shard_format(&self, context: &ApplyContext, to: u32) -> CommandStatus {
-        let Some(format) = u8::try_from(to).ok().filter(|it| *it >= context.format) else {
+        let Ok(format) = u8::try_from(to) else { return CommandStatus::Invalid };
+        if format < context.format {
             return CommandStatus::Invalid;
-        };
+        }
         self.header.write().format = format;
         if !context.has_format(FORMAT_LISTED_DEVICES) && to >= FORMAT_LISTED_DEVICES {
             let seq = context.position.get();

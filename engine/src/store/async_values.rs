@@ -15,8 +15,11 @@ use super::{
 use crate::{
     Command, Expiry, UpdateAction, UpdateExpiry, Value, ValueKey, ValueOperation, ValueReply,
     WriteValue,
-    limits::{CLEARED_AT_ONCE, RANGE_FIRST_PAGE, VALUE_PAGE_MAX},
+    limits::{CLEARED_AT_ONCE, VALUE_PAGE_MAX},
 };
+
+/// An async read of a range begins with a page of this many values, because the range may end early.
+const RANGE_FIRST_PAGE: usize = 16;
 
 /// The values of one namespace, for async programs. [`AsyncStore`](crate::AsyncStore), the replicated
 /// store and a client of the SDK convert to it, so code that takes it works with all three.
@@ -220,7 +223,9 @@ impl AsyncValues {
         self.backend.check_process()?;
         let name = self.scope().key(key)?;
         // An abandoned write must not take effect after a decision to keep the value.
-        if let Some(fences) = self.fences.as_ref().filter(|fences| fences.is_due(&name)) {
+        if let Some(fences) = &self.fences
+            && fences.is_due(&name)
+        {
             fences.commit_for_key(&*self.backend, &name).await?;
         }
         let mut turn = self.turns.take(&name).await;
@@ -318,7 +323,10 @@ impl AsyncValues {
         after: Option<&[u8]>,
         max: usize,
     ) -> Result<Vec<Value>, ValueError> {
-        after.map(|key| self.scope().key(key)).transpose()?;
+        if let Some(key) = after {
+            // Refuses a key that is too long.
+            self.scope().key(key)?;
+        }
         let prefix = self.fence_prefix(prefix.as_ref()).await?;
         self.backend.scan(prefix, after.map(<[u8]>::to_vec), max).await
     }

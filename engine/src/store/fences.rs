@@ -15,10 +15,13 @@ use futures_util::future::try_join_all;
 use parking_lot::{Mutex, RwLock};
 
 use super::{BackendFuture, ValueBackend, ValueError, scope::allow_conflict};
-use crate::{
-    Command, Expiry, ValueKey, ValueOperation, ValueReply, WriteValue,
-    limits::{ABANDONED_KEYS_MAX, FENCES_IN_FLIGHT_MAX},
-};
+use crate::{Command, Expiry, ValueKey, ValueOperation, ValueReply, WriteValue};
+
+/// A client of a cluster remembers its abandoned writes for this many keys and users, or up to twice as
+/// many.
+const ABANDONED_KEYS_MAX: usize = 65_536;
+/// One call sends at most this many fences of abandoned writes at a time.
+const FENCES_IN_FLIGHT_MAX: usize = 256;
 
 /// No value has this version.
 const IMPOSSIBLE_VERSION: u64 = u64::MAX;
@@ -26,7 +29,7 @@ const IMPOSSIBLE_VERSION: u64 = u64::MAX;
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct WriteId {
     id: u128,
-    /// Even. The next number is that of the write's fence.
+    /// An even number. The fence of the write has the next one.
     sequence: u64,
 }
 
@@ -42,7 +45,10 @@ impl WriteIdPool {
         if let Some(free) = self.free.pop() {
             return Ok(free);
         }
-        let id = self.newest.map_or_else(draw_random_id, |id| Ok(id.wrapping_add(1)))?;
+        let id = match self.newest {
+            Some(newest) => newest.wrapping_add(1),
+            None => draw_random_id()?,
+        };
         self.newest = Some(id);
         Ok(WriteId { id, sequence: 0 })
     }
@@ -162,7 +168,9 @@ impl WriteFences {
                           the call was not sent";
             return Err(ValueError::Cluster(reason.into()));
         }
-        result.map(|_| self.remove(fence))
+        result?;
+        self.remove(fence);
+        Ok(())
     }
 
     fn add(&self, fence: Fence) {
@@ -189,10 +197,13 @@ impl WriteFences {
 
 /// The key of the first write, if all writes have its routing key.
 fn find_common_key(writes: &[WriteValue]) -> Result<&ValueKey, ValueError> {
-    let mut keys = writes.iter().map(|write| &write.key);
-    let first = keys.next();
-    let common = first.filter(|first| keys.all(|key| key.routing_key() == first.routing_key()));
-    common.ok_or(ValueError::ScatteredBatch)
+    let Some((first, others)) = writes.split_first() else {
+        return Err(ValueError::ScatteredBatch);
+    };
+    if others.iter().any(|other| other.key.routing_key() != first.key.routing_key()) {
+        return Err(ValueError::ScatteredBatch);
+    }
+    Ok(&first.key)
 }
 
 struct WriteInFlight<'a> {

@@ -1,21 +1,44 @@
 //! What an embedded store does without being called. Once a second it frees expired data, checks
 //! its files, and defragments and compacts if that is due.
+//!
+//! The check notices the files that another program takes from an open store:
+//!
+//! | lost file | remedy |
+//! |---|---|
+//! | a segment of the log | none: the log refuses all further writes |
+//! | a checkpoint or an id file | a new checkpoint |
+//! | a body file | a new checkpoint, if the file is still mapped or no longer needed |
+//! | the lock file, the disk id, a spare segment, the mapped tail | a new file |
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 
 use super::{
-    Options, StoreError,
+    CommitMode, Options, StoreError,
+    checkpointer::RETRY_PAUSE,
     committer::{Committer, ExpiryBacklog},
-    file_watch::FileWatch,
-    memory_limit::ValueMemoryLimit,
 };
 use crate::{
-    CheckpointError, CompactionSchedule, MachineMemory, MemorySample, Shard,
+    CheckpointError, Clock, CompactionSchedule, MachineMemory, MemorySample, Shard,
     budget::{Urgency, exclude_wait, is_job_yielding, pause_if_due},
-    limits::{FREQUENT_WRITE_INTERVAL, HOLE_BYTES_MIN, UPKEEP_INTERVAL, WATCH_EXPIRY_INTERVAL},
+    fs::Files,
+    limits::{
+        FREQUENT_WRITE_INTERVAL, HOLE_BYTES_MIN, UPKEEP_INTERVAL, VALUE_MEMORY_BYTES_MAX,
+        WATCH_EXPIRY_INTERVAL,
+    },
+    log::{FileError, Log},
     os::monotonic_time,
+    shard::MappedTail,
+    storage::owner::MAPPED_TAIL_FILE,
 };
 
 #[derive(Debug)]
@@ -106,7 +129,7 @@ impl StoreUpkeep {
         Ok(is_complete)
     }
 
-    /// If a tick fails, so do the callers' writes, and they get the error.
+    /// Ignores a failed tick. The writes of the callers then fail too, and report the error.
     fn free_expired(&self, is_stopping: impl Fn() -> bool) {
         if self.committer.has_expiry_backlog() {
             let _ = self.free_backlog(is_stopping);
@@ -115,7 +138,7 @@ impl StoreUpkeep {
         }
     }
 
-    /// Waits for slow watchers, where a round leaves the rest to the next one.
+    /// Frees all expired data. Unlike a round, this waits for slow watchers.
     #[expect(clippy::disallowed_methods, reason = "the pause is the purpose")]
     fn free_all_expired(&self) {
         while self.committer.has_expiry_backlog() && self.free_backlog(|| false).is_ok() {
@@ -173,7 +196,7 @@ impl StoreUpkeep {
     }
 }
 
-/// A job can take minutes while it yields to clients, so it repeats the checks of a round.
+/// True if a job should repeat the checks of a round. It can take minutes while it yields to clients.
 fn is_check_due(checked_at: &mut Duration) -> bool {
     let now = monotonic_time();
     let is_due = now >= *checked_at + UPKEEP_INTERVAL && is_job_yielding();
@@ -183,9 +206,135 @@ fn is_check_due(checked_at: &mut Duration) -> bool {
     is_due
 }
 
+pub(super) struct FileWatch {
+    log: Log,
+    shard: Arc<Shard>,
+    mode: CommitMode,
+    files: Arc<dyn Files>,
+    dir: PathBuf,
+    clock: Arc<dyn Clock>,
+    /// Held during a repair.
+    repair_lock: Mutex<()>,
+    /// The error of the last automatic repair, and the monotonic time of the next attempt.
+    failure: Mutex<Option<(Arc<CheckpointError>, Duration)>>,
+}
+
+impl std::fmt::Debug for FileWatch {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("FileWatch")
+    }
+}
+
+impl FileWatch {
+    pub(super) fn new(
+        log: Log,
+        shard: Arc<Shard>,
+        mode: CommitMode,
+        dir: &Path,
+        options: &Options,
+    ) -> Self {
+        Self {
+            log,
+            shard,
+            mode,
+            files: options.files.clone(),
+            dir: dir.to_owned(),
+            clock: options.clock.clone(),
+            repair_lock: Mutex::new(()),
+            failure: Mutex::new(None),
+        }
+    }
+
+    /// Like [`Self::repair`], but remembers a failure, and pauses after it.
+    pub(super) fn run_round(&self) {
+        let now = self.clock.monotonic();
+        if self.failure.lock().as_ref().is_some_and(|(_, retry_at)| now < *retry_at) {
+            self.log.check_files();
+        } else if let Err(error) = self.repair() {
+            let retry_at = self.clock.monotonic().saturating_add(RETRY_PAUSE);
+            *self.failure.lock() = Some((Arc::new(error), retry_at));
+        }
+    }
+
+    pub(super) fn last_error(&self) -> Option<Arc<CheckpointError>> {
+        self.failure.lock().as_ref().map(|(error, _)| Arc::clone(error))
+    }
+
+    /// Writes lost files again. A lost segment is no error here, because each write reports it.
+    pub(super) fn repair(&self) -> Result<(), CheckpointError> {
+        if self.mode == CommitMode::ReadOnly {
+            return Ok(());
+        }
+        let _guard = self.repair_lock.lock();
+        self.log.check_files();
+        if self.log.has_failed() {
+            return Ok(());
+        }
+        self.log.replace_lost_files().map_err(to_checkpoint_error)?;
+        self.shard.rewrite_lost_files()?;
+        if self.lacks_mapped_tail() {
+            let create =
+                || MappedTail::create(&*self.files, &self.dir).map_err(to_checkpoint_error);
+            self.shard.replace_mapped_tail(create)?;
+        }
+        *self.failure.lock() = None;
+        Ok(())
+    }
+
+    fn lacks_mapped_tail(&self) -> bool {
+        let lacks_tail = |names: Vec<String>| !names.iter().any(|name| name == MAPPED_TAIL_FILE);
+        self.mode == CommitMode::Mapped && self.files.list(&self.dir).is_ok_and(lacks_tail)
+    }
+}
+
+fn to_checkpoint_error(fault: FileError) -> CheckpointError {
+    io::Error::new(fault.error.kind(), fault).into()
+}
+
+/// How much memory the values of an embedded store may take.
+#[derive(Debug)]
+pub(super) struct ValueMemoryLimit {
+    bytes: AtomicU64,
+    machine: MachineMemory,
+    /// True once the program has set a limit. The lock is held while `bytes` changes.
+    is_fixed: Mutex<bool>,
+}
+
+impl ValueMemoryLimit {
+    pub(super) fn new(machine: MachineMemory, value_bytes: u64) -> Self {
+        let bytes = AtomicU64::new(VALUE_MEMORY_BYTES_MAX);
+        let limit = Self { bytes, machine, is_fixed: Mutex::new(false) };
+        limit.follow_machine(value_bytes);
+        limit
+    }
+
+    #[inline]
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set(&self, bytes: u64) {
+        let mut is_fixed = self.is_fixed.lock();
+        *is_fixed = true;
+        self.bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Computes the default limit again, because a container can be resized, and the rest of the process
+    /// can grow.
+    fn follow_machine(&self, value_bytes: u64) -> MemorySample {
+        let sample = self.machine.sample(value_bytes);
+        let share_bytes = sample.machine_bytes.map(MachineMemory::share_for_values);
+        let is_fixed = self.is_fixed.lock();
+        if !*is_fixed && let Some(bytes) = share_bytes.min(sample.room_for_values()) {
+            self.bytes.store(bytes, Ordering::Relaxed);
+        }
+        sample
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
+    use std::{cell::Cell, fs};
 
     use super::*;
     use crate::{Batch, ManualClock, Store, ValueChange, fs::sim::SimFiles, log::WriterMode};
@@ -238,5 +387,43 @@ mod tests {
         });
         assert!(written.get() > 1);
         assert_eq!(store.value_stats().values, written.get());
+    }
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn the_limit_follows_the_container_and_the_process_until_the_program_sets_one() {
+        let root = tempfile::tempdir().unwrap();
+        let write = |path: &str, text: &str| {
+            let path = root.path().join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+        };
+        let resize = |mib: u64| write("sys/memory.max", &(mib * MIB).to_string());
+        let start = || ValueMemoryLimit::new(MachineMemory::find(root.path()), 0);
+        assert_eq!(start().bytes(), VALUE_MEMORY_BYTES_MAX);
+
+        write("proc/self/cgroup", "0::/");
+        write("proc/self/mountinfo", "1 1 0:1 / /sys rw - cgroup2 cgroup2 rw");
+        resize(1_128);
+        let limit = start();
+        assert_eq!(limit.bytes(), 660 * MIB);
+
+        resize(328);
+        limit.follow_machine(0);
+        assert_eq!(limit.bytes(), 132 * MIB);
+
+        resize(1_000);
+        for (resident_mib, value_mib, limit_mib) in
+            [(800, 300, 400), (950, 300, 250), (950, 0, 125)]
+        {
+            write("proc/self/status", &format!("RssAnon: {} kB", resident_mib * 1_024));
+            limit.follow_machine(value_mib * MIB);
+            assert_eq!(limit.bytes(), limit_mib * MIB);
+        }
+
+        limit.set(7);
+        limit.follow_machine(0);
+        assert_eq!(limit.bytes(), 7);
     }
 }

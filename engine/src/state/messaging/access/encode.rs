@@ -6,10 +6,8 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{
-    AccessBucket, AccessMarks, AccessTable,
-    budgets::RecipientSet,
+    AccessBucket, AccessMarks, AccessTable, OldRevocations, RecipientSet,
     list::AccessList,
-    old_revocations::OldRevocations,
     shares::{LedgerEntry, SenderLedger},
 };
 use crate::{
@@ -124,11 +122,15 @@ impl AccessBucket {
         for (user, RecipientSet(hashes)) in &self.recipients {
             begin_record(out, RECIPIENTS, user);
             put_count(out, hashes.len());
-            hashes.iter().for_each(|hash| out.put_u32_le(*hash));
+            for hash in hashes.iter() {
+                out.put_u32_le(*hash);
+            }
         }
         for (user, paid_at_ns) in &self.paid_at_ns {
             begin_record(out, DEBTS, user);
-            paid_at_ns.iter().for_each(|at_ns| put_varint(out, *at_ns));
+            for at_ns in paid_at_ns.iter() {
+                put_varint(out, *at_ns);
+            }
         }
         for (user, ledgers) in &self.ledgers {
             for ((device, kind), ledger) in ledgers {
@@ -152,7 +154,8 @@ impl AccessBucket {
 
 fn decode_list(reader: &mut ByteReader) -> Result<AccessList, DecodeError> {
     let mut list = AccessList::default();
-    (list.version, list.policy) = (reader.u64()?, AccessPolicy::decode(reader)?);
+    list.version = reader.u64()?;
+    list.policy = AccessPolicy::decode(reader)?;
     list.budget_factor = reader.u32()?;
     for _ in 0..reader.count(2)? {
         list.set_marks(&reader.bytes_with_u8_len()?, AccessMarks(reader.u8()?));

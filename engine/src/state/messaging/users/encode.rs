@@ -121,7 +121,9 @@ fn encode_device(
     }
     if !device.mailbox.is_empty() {
         put_count(out, device.mailbox.len());
-        device.mailbox.iter().for_each(|message| encode_message(out, message, on_location));
+        for message in device.mailbox.iter() {
+            encode_message(out, message, on_location);
+        }
     }
     if let Some(keys) = &device.keys {
         keys.encode_claims(out);
@@ -355,7 +357,7 @@ fn decode_message(
         },
     };
     let is_valid_seq = fields.seq > after_seq && fields.seq <= context.last_position;
-    let message = QueuedMessage::from_fields(fields).filter(|_| is_valid_seq);
+    let message = if is_valid_seq { QueuedMessage::from_fields(fields) } else { None };
     message.ok_or(DecodeError::Range { what: "message", at: reader.offset() })
 }
 
