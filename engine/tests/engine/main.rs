@@ -4,9 +4,9 @@ mod backup;
 mod commands;
 mod crash;
 mod log;
-mod public_api;
 mod shard;
 mod store;
+mod threads;
 
 /// Every fifth case, or all cases with `SWITCHBOARD_TESTS=full`. The step is odd, so that even and
 /// odd cases occur.

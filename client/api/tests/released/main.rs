@@ -1,4 +1,4 @@
 //! Checks that what was released still exists.
 
-mod items;
+mod derives;
 mod protocol;

@@ -3,4 +3,4 @@
 mod client;
 mod fake_store;
 mod presence;
-mod released;
+mod threads;

@@ -1,0 +1,12 @@
+//! Only the compiler knows which types are `Send` and `Sync`, so `scripts/released-api` cannot check it.
+
+use switchboard_sdk::{Client, ClientOptions, Error};
+
+fn assert_shareable<T: Send + Sync>() {}
+
+#[test]
+fn a_client_and_its_errors_can_be_shared_between_threads() {
+    assert_shareable::<Client>();
+    assert_shareable::<ClientOptions>();
+    assert_shareable::<Error>();
+}
