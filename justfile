@@ -54,8 +54,12 @@ deny:
 
 # Check that Rust programs which were written against a release still compile.
 compatibility:
-    scripts/compatibility examples
-    scripts/compatibility api
+    scripts/released-api
+    scripts/compatibility
+
+# Keep a backup of a release for the tests: just released-backup BINARY FORMAT.
+released-backup binary format:
+    scripts/released-backup {{binary}} {{format}}
 
 # Pack the libraries into target/package, and build each from its archive.
 crates:
@@ -97,6 +101,18 @@ test-console:
 # All clients write to each other. Kotlin and Swift: just test-clients kotlin, just test-clients swift.
 test-clients *args:
     scripts/clients {{args}}
+
+# Upgrade a cluster of the last release under load, with splits, drains and a way back.
+test-upgrade old_binary:
+    scripts/upgrade-under-load {{old_binary}}
+
+# Send twice as many messages as the servers can sustain: just test-overload [--short].
+test-overload *args:
+    scripts/overload {{args}}
+
+# Run Valkey's own tests against three nodes: just test-valkey [--quick] CHECKOUT.
+test-valkey *args:
+    scripts/valkey-suite {{args}}
 
 # Format, and apply what the lints suggest.
 fix:

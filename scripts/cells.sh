@@ -15,36 +15,35 @@ fi
 . scripts/cluster.sh
 declare -gA stores_of=() gateway_of=()
 
-# start_cell_stores CELL SHARDS HOST [PREFIX…]: starts a cluster of three nodes. The prefix is a
-# command that runs each process.
+# start_cell_stores CELL SHARDS: starts a cluster of three nodes.
 start_cell_stores() {
   local cell=$1 node addresses=() peers=()
   for node in 1 2 3; do
-    start "store-$cell$node" "${@:4}" "$binary" store --node-id $node --data "$work/data-$cell$node" \
-      --listen "$3:0" --http 127.0.0.1:0
+    start "store-$cell$node" "$binary" store --node-id $node --data "$work/data-$cell$node" \
+      --listen 127.0.0.1:0 --http 127.0.0.1:0
     wait_for "store-$cell$node" "listening store-http"
     addresses+=("$(address "$cell$node")")
     peers+=("$node=${addresses[-1]}")
   done
   stores_of[$cell]=$(IFS=, && echo "${addresses[*]}")
-  retry "${@:4}" "$binary" cluster init --store "${addresses[0]}" --shards "$2" \
+  retry "$binary" cluster init --store "${addresses[0]}" --shards "$2" \
     --peers "$(IFS=, && echo "${peers[*]}")"
   for node in 1 2 3; do wait_for "store-$cell$node" '^ready'; done
 }
 
-# start_cell_gateway CELL HOST HOST_FOR_DEVICES [PREFIX…]: starts a gateway with its chat.
+# start_cell_gateway CELL: starts a gateway with its chat.
 start_cell_gateway() {
-  start "gateway-$1" "${@:4}" "$binary" gateway --store "${stores_of[$1]}" --name "gateway-$1" \
-    --with-chat --chat-port 0 --listen "$2:0" --listen-tcp "$3:0" --listen-ws 127.0.0.1:0 \
+  start "gateway-$1" "$binary" gateway --store "${stores_of[$1]}" --name "gateway-$1" \
+    --with-chat --chat-port 0 --listen 127.0.0.1:0 --listen-tcp 127.0.0.1:0 --listen-ws 127.0.0.1:0 \
     --http 127.0.0.1:0 --insecure
   wait_for "gateway-$1" '^ready'
   # shellcheck disable=SC2034 # for the caller
   gateway_of[$1]=tcp://$(listening "gateway-$1" gateway-tcp)
 }
 
-# start_traffic GATEWAYS RATE [PREFIX…]: returns after a warm-up.
+# start_traffic GATEWAYS RATE: returns after a warm-up.
 start_traffic() {
-  start traffic "${@:3}" "$BENCHES" shard-traffic --gateway "$1" --rate "$2" --latencies "$work/latencies.out"
+  start traffic "$BENCHES" shard-traffic --gateway "$1" --rate "$2" --latencies "$work/latencies.out"
   sleep 10
 }
 

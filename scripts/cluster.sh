@@ -14,9 +14,6 @@ unset SWITCHBOARD_STORE SWITCHBOARD_GATEWAY SWITCHBOARD_OUTPUT
 work=$(mktemp -d)
 declare -gA pid_of=()
 
-# Scripts that create a network replace this function.
-remove_network() { :; }
-
 # Prints the panics of each process, and the last lines that it has written to standard error.
 print_error_output() {
   local file
@@ -34,7 +31,6 @@ clean_up() {
   local status=$?
   [ ${#pid_of[@]} = 0 ] || kill -9 "${pid_of[@]}" 2>/dev/null || true
   wait 2>/dev/null || true
-  remove_network
   [ "$status" = 0 ] || print_error_output
   [ -z "${LOGS:-}" ] || { mkdir -p "$LOGS" && cp "$work"/*.{out,err} "$LOGS"; } || true
   rm -rf "$work"
@@ -138,12 +134,6 @@ init_cluster() {
   "$binary" cluster init --store "$(address 1)" --shards "$1" \
     --peers "1=$(address 1),2=$(address 2),3=$(address 3)"
   for node in 1 2 3; do wait_for "store-$node" '^ready'; done
-}
-
-# start_cluster SHARDS: also starts a chat and a gateway.
-start_cluster() {
-  start_stores "$1"
-  start_chat_and_gateway
 }
 
 # Starts a chat and a gateway for `stores`.

@@ -1,7 +1,7 @@
 //! Two users with three devices each write to each other, while their devices and the server are
 //! killed at random times.
 //!
-//! `scripts/encrypted-kills` sets these variables for longer runs:
+//! Set these variables for a longer run:
 //!
 //! | variable | default | meaning |
 //! |---|---|---|

@@ -1,7 +1,7 @@
 //! Sends SIGKILL to the node that leads the most shards, and measures the time until every shard
 //! accepts writes again. No acknowledged message may be lost.
 //!
-//! `scripts/failover` sets these variables for a measurement:
+//! Set these variables for a measurement:
 //!
 //! | variable | default | meaning |
 //! |---|---|---|
