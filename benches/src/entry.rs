@@ -155,9 +155,8 @@ impl ReportEntry {
         let comparison = if self.is_higher_better { ">=" } else { "<=" };
         self.target = Some(format!("{comparison} {target}"));
         self.target_value = value;
-        self.is_reached = value.map(|value| match self.is_higher_better {
-            true => self.value >= value,
-            false => self.value <= value,
+        self.is_reached = value.map(|value| {
+            if self.is_higher_better { self.value >= value } else { self.value <= value }
         });
         self
     }

@@ -13,7 +13,6 @@
 
 mod callers;
 mod chat_client;
-pub mod compare;
 pub mod counting_files;
 pub mod deployment;
 pub mod entry;

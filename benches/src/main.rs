@@ -6,8 +6,8 @@ use std::{path::PathBuf, process::ExitCode};
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};
-use switchboard_benches::run::{BenchRun, read_file, write_file};
-use switchboard_benches::{compare, deployment, plot, report, rows, soak};
+use switchboard_benches::run::BenchRun;
+use switchboard_benches::{deployment, report, rows, soak};
 use switchboard_campaign as faults;
 
 /// The same allocator as in the Switchboard binary, so that memory measurements are comparable.
@@ -27,8 +27,6 @@ enum BenchesCommand {
     Report(ReportArgs),
     /// Fill the tables of a Markdown page from the JSON of a report
     FillPage(FillPageArgs),
-    /// Run the same loads with two binaries of Switchboard, in turns
-    Compare(compare::CompareArgs),
     /// Run mixed traffic on a store of constant size and check whether memory, files or latency
     /// grow
     Soak(SoakArgs),
@@ -41,8 +39,6 @@ enum BenchesCommand {
     FaultSeed { plan: String },
     /// Send messages between devices in all shards, and record the latency of each
     ShardTraffic(faults::ShardTrafficArgs),
-    /// Plot the JSON of `switchboard bench storm`
-    PlotStorm(PlotStormArgs),
     /// Run one measurement in this process; used by the report
     #[command(hide = true)]
     Probe { name: String, arguments: String },
@@ -95,15 +91,6 @@ struct SoakArgs {
     dir: PathBuf,
 }
 
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example: switchboard-benches plot-storm storm.json storm.svg")]
-struct PlotStormArgs {
-    /// File written by `switchboard bench storm --json`
-    json: PathBuf,
-    /// SVG file to write
-    plot: PathBuf,
-}
-
 fn main() -> ExitCode {
     match run(BenchesCli::parse().command) {
         Ok(()) => ExitCode::SUCCESS,
@@ -125,7 +112,6 @@ fn run(command: BenchesCommand) -> Result<()> {
             report::run_report(&run, &only, &files)
         }
         BenchesCommand::FillPage(FillPageArgs { json, page }) => report::fill_page(&json, &page),
-        BenchesCommand::Compare(args) => compare::run_comparison(&args),
         BenchesCommand::Soak(SoakArgs { minutes, json, plot, quick, dir }) => {
             let run = BenchRun::new(dir, quick)?;
             soak::run_soak(&run, minutes, json.as_deref(), plot.as_deref())
@@ -134,10 +120,6 @@ fn run(command: BenchesCommand) -> Result<()> {
         BenchesCommand::PlotFaults(args) => faults::plot_campaigns(&args),
         BenchesCommand::FaultSeed { plan } => faults::run_seed_process(&plan),
         BenchesCommand::ShardTraffic(args) => faults::run_shard_traffic(&args),
-        BenchesCommand::PlotStorm(PlotStormArgs { json, plot }) => {
-            let svg = plot::plot_storm(&serde_json::from_str(&read_file(&json)?)?);
-            write_file(&plot, &svg)
-        }
         BenchesCommand::Probe { name, arguments } => rows::run_probe(&name, &arguments),
     }
 }

@@ -85,7 +85,9 @@ impl ReportFiles {
             write_file(path, &markdown::format_sections(&entries)?)?;
         }
         entries.retain(|entry| entry.row() == row.id);
-        if let Some(dir) = self.plots.as_ref().filter(|_| !entries.is_empty()) {
+        if let Some(dir) = &self.plots
+            && !entries.is_empty()
+        {
             std::fs::create_dir_all(dir)?;
             let svg = plot::plot_entries(&format!("{} {}", row.id, row.name), &entries);
             write_file(&dir.join(format!("{}.svg", row.id.to_lowercase())), &svg)?;

@@ -23,7 +23,6 @@ mod rebalance;
 mod recovery;
 mod session_map;
 mod values_embedded;
-mod values_libraries;
 mod values_redis;
 mod values_size;
 mod values_three;
@@ -34,7 +33,6 @@ use anyhow::{Context, Result, anyhow};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::compare;
 use crate::entry::ReportEntry;
 use crate::peers::floor;
 use crate::run::BenchRun;
@@ -74,9 +72,7 @@ pub const ROWS: &[ReportRow] = &[
     ReportRow { id: "C16", name: "shard-move", measure: rebalance::measure },
     ReportRow { id: "C19", name: "embedded", measure: values_embedded::measure },
     ReportRow { id: "C19bg", name: "embedded-background", measure: embedded_background::measure },
-    ReportRow { id: "C19x10", name: "embedded-large", measure: values_embedded::measure_many },
     ReportRow { id: "C20", name: "redis-benchmark", measure: values_redis::measure },
-    ReportRow { id: "C20lib", name: "hashes-and-scripts", measure: values_libraries::measure },
     ReportRow { id: "C21", name: "grpc-values", measure: values_three::measure },
     ReportRow { id: "C22", name: "embedded-size", measure: values_size::measure },
     ReportRow { id: "C23", name: "web-traffic", measure: web_traffic::measure },
@@ -107,7 +103,6 @@ pub fn run_probe(name: &str, arguments: &str) -> Result<()> {
         "mailbox-memory" => print_figures(arguments, mailbox_memory::measure_shard),
         "mailbox-rounds" => print_figures(arguments, mailbox_memory::measure_rounds),
         "key-memory" => print_figures(arguments, mailbox_memory::measure_keys),
-        compare::PROBE => print_figures(arguments, compare::run_load),
         floor::PROBE => print_figures(arguments, floor::serve),
         "drain" => print_figures(arguments, drain::drain_store),
         "write-amplification" => print_figures(arguments, write_amplification::measure_store),

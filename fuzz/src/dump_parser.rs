@@ -17,7 +17,9 @@ pub fn run(data: &[u8]) {
     let Ok(value) = DumpedValue::decode(&payload, BYTES_MAX) else { return };
     let bytes: usize = match &value {
         DumpedValue::String(data) => data.len(),
-        DumpedValue::Hash(fields) => fields.iter().map(|it| it.0.len() + it.1.len() + 16).sum(),
+        DumpedValue::Hash(fields) => {
+            fields.iter().map(|(name, value)| name.len() + value.len() + 16).sum()
+        }
         DumpedValue::Set(members) => members.iter().map(|member| member.len() + 8).sum(),
         DumpedValue::SortedSet(members) => members.iter().map(|(name, _)| name.len() + 24).sum(),
     };

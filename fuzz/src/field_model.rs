@@ -64,7 +64,10 @@ pub(crate) fn check_order(members: &SortedSet, data: &[u8]) {
     assert_eq!(Vec::from_iter(found), expected);
     for (rank, (name, score)) in expected.iter().enumerate() {
         assert_eq!(members.count_below(*score, name), rank);
-        assert_eq!(members.count_up_to(*score), expected.partition_point(|it| it.1 <= *score));
+        assert_eq!(
+            members.count_up_to(*score),
+            expected.partition_point(|(_, other)| other <= score)
+        );
     }
 }
 

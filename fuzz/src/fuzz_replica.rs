@@ -167,7 +167,8 @@ fn write_value(key: &str, operation: ValueOperation, expiry: Expiry) -> WriteVal
 /// Each operation and each kind of expiry. They leave two values and a remembered reply.
 pub(crate) fn sample_value_writes() -> [Command; 5] {
     let mut put = write_value("a", ValueOperation::Put("small".into()), Expiry::AfterMs(500));
-    (put.if_version, put.request) = (Some(0), Some(([8; 16], 300)));
+    put.if_version = Some(0);
+    put.request = Some(([8; 16], 300));
     let mut touch = write_value("a", ValueOperation::Touch, Expiry::AtMs(START_MS + 60_000));
     touch.condition = ValueCondition::ExpiresEarlier;
     let increment = write_value("b", ValueOperation::Increment(-7), Expiry::Never);

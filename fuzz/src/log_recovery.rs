@@ -161,7 +161,9 @@ fn read_contents(log: &Log) -> Option<LogContents> {
     for group in log.groups() {
         let state = GroupState { committed: None, ..log.group_state(group) };
         let mut entries = Vec::new();
-        if let (Some(mut next), Some(last)) = (state.first, state.last) {
+        if let Some(mut next) = state.first
+            && let Some(last) = state.last
+        {
             while next <= last.index {
                 let read = log.read(group, next..last.index.saturating_add(1), 1 << 20).ok()?;
                 next = read.last().expect("entries up to the last").0.index.checked_add(1)?;
@@ -258,7 +260,9 @@ fn change_file(segments: &mut BTreeMap<PathBuf, Vec<u8>>, kind: u8, input: &mut 
         4 => {
             let from = usize::from(input.below(blocks)) * BLOCK_BYTES;
             let copy = bytes.get(from..from + BLOCK_BYTES).map(<[u8]>::to_vec);
-            if let (Some(copy), Some(to)) = (copy, bytes.get_mut(block..block + BLOCK_BYTES)) {
+            if let Some(copy) = copy
+                && let Some(to) = bytes.get_mut(block..block + BLOCK_BYTES)
+            {
                 to.copy_from_slice(&copy);
             }
         }

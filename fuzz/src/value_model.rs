@@ -229,7 +229,7 @@ impl ValueModel {
                 return Err(ValueOutcome::WrongKind);
             }
             ValueOperation::Fields(kind, action, given) => {
-                let old = existing.ok().filter(|_| *action != FieldAction::Put);
+                let old = if *action == FieldAction::Put { None } else { existing.ok() };
                 if old.as_ref().is_some_and(|old| old.kind != *kind) {
                     return Err(ValueOutcome::WrongKind);
                 }
@@ -301,11 +301,13 @@ impl ValueModel {
             let kept = page.values.iter().filter(|it| it.expires_at_log_time_ms() != Some(0));
             assert_eq!(Vec::from_iter(kept.map(|it| it.key())), live, "{scope:?}");
             // Flushed values are in the pages until the next entry frees them.
-            for key in KEYS.into_iter().filter(|_| page.values.len() == live.len()) {
-                let page = shard.scan_values(&prefix, Some(&engine_key((scope, key))), 1);
-                let mut rest = live.iter().filter(|it| **it > key.as_bytes());
-                assert_eq!(page.values.first().map(|it| it.key()), rest.next().copied());
-                assert_eq!(page.more, rest.next().is_some(), "{scope:?} after {key}");
+            if page.values.len() == live.len() {
+                for key in KEYS {
+                    let page = shard.scan_values(&prefix, Some(&engine_key((scope, key))), 1);
+                    let mut rest = live.iter().filter(|it| **it > key.as_bytes());
+                    assert_eq!(page.values.first().map(|it| it.key()), rest.next().copied());
+                    assert_eq!(page.more, rest.next().is_some(), "{scope:?} after {key}");
+                }
             }
             assert_eq!(shard.count_values(&prefix), live.len() as u64, "{scope:?}");
         }

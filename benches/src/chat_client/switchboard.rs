@@ -72,9 +72,10 @@ impl ChatProtocol for DeviceProtocol {
 }
 
 fn acknowledge(output: &mut BytesMut, seq: u64) -> Result<()> {
-    let ack = match direct_receipt::is_direct(seq) {
-        true => Ack { up_to_seq: 0, seqs: vec![seq], ..<_>::default() },
-        false => Ack { up_to_seq: seq, ..<_>::default() },
+    let ack = if direct_receipt::is_direct(seq) {
+        Ack { up_to_seq: 0, seqs: vec![seq], ..<_>::default() }
+    } else {
+        Ack { up_to_seq: seq, ..<_>::default() }
     };
     write_frame(output, client_frame::Frame::Ack(ack))
 }

@@ -30,7 +30,8 @@ fn encode(key: &[u8]) -> (Vec<u8>, Vec<u8>) {
 
 fn read_if_live(stored: &[u8]) -> Option<u8> {
     let (expiry, value) = stored.split_first_chunk()?;
-    value.last().copied().filter(|_| u64::from_be_bytes(*expiry) > unix_ms_after(Duration::ZERO))
+    let is_live = u64::from_be_bytes(*expiry) > unix_ms_after(Duration::ZERO);
+    if is_live { value.last().copied() } else { None }
 }
 
 pub(crate) struct RedbValues {

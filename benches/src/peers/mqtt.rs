@@ -116,7 +116,8 @@ fn split_packet(input: &mut BytesMut) -> Option<(u8, BytesMut)> {
     loop {
         let byte = *input.get(position)?;
         length |= usize::from(byte & 0x7f) << shift;
-        (position, shift) = (position + 1, shift + 7);
+        position += 1;
+        shift += 7;
         if byte & 0x80 == 0 || shift > 21 {
             break;
         }

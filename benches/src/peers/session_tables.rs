@@ -36,8 +36,8 @@ impl UserValue {
     pub fn without_details(n: u64) -> Self {
         let both = sessions(n);
         Self {
-            devices: both.map(|it| it.0),
-            sessions: both.map(|it| it.1),
+            devices: both.map(|(device, _)| device),
+            sessions: both.map(|(_, session)| session),
             details: Box::default(),
         }
     }

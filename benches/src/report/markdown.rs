@@ -142,10 +142,8 @@ fn format_values(entries: &[&ReportEntry]) -> String {
 
 /// Makes `value` bold if no value of `all` is better and one is worse.
 fn format_value(value: f64, unit: &str, all: &[f64], is_higher_better: bool) -> String {
-    let is_better = |one: f64, other: f64| match is_higher_better {
-        true => one > other * TIE,
-        false => one * TIE < other,
-    };
+    let is_better =
+        |one: f64, other: f64| if is_higher_better { one > other * TIE } else { one * TIE < other };
     let is_best = all.iter().all(|other| !is_better(*other, value))
         && all.iter().any(|other| is_better(value, *other));
     let text = format!("{} {}", format_rounded(value), unit.replace("1/s", "/s"));

@@ -310,7 +310,8 @@ fn look_up_batches<const N: usize>(
         let names = names.each_ref().map(|name| name.as_slice());
         shard.locate_devices(&names, |devices| {
             for session in devices.iter().filter_map(|(_, session)| *session) {
-                (sum, found) = (sum.wrapping_add(session.connection_id), found + 1);
+                sum = sum.wrapping_add(session.connection_id);
+                found += 1;
             }
         });
     }

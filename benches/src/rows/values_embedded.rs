@@ -1,5 +1,4 @@
 //! C19: puts and gets of random keys in one process. A million keys have 256 bytes and an expiry each.
-//! C19x10 has ten million.
 //!
 //! The peers are fjall and redb, as `peers/embedded_values.rs` configures them. The target holds against
 //! each. Gets do not depend on the durability, so they are measured once. Growth compares with a tenth
@@ -51,25 +50,16 @@ type LoadFigures = [Throughput; LOADS.len()];
 pub(super) struct EmbeddedRun {
     dir: PathBuf,
     is_quick: bool,
-    has_many_keys: bool,
 }
 
 pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
-    start_probe(run, false)
-}
-
-pub(super) fn measure_many(run: &BenchRun) -> Result<Vec<ReportEntry>> {
-    start_probe(run, true)
-}
-
-fn start_probe(run: &BenchRun, has_many_keys: bool) -> Result<Vec<ReportEntry>> {
-    let arguments = EmbeddedRun { dir: run.dir().into(), is_quick: run.is_quick(), has_many_keys };
+    let arguments = EmbeddedRun { dir: run.dir().into(), is_quick: run.is_quick() };
     probe::run_embedded("values-embedded", &arguments)
 }
 
 pub(super) fn run_probe(arguments: &EmbeddedRun) -> Result<Vec<ReportEntry>> {
     let run = BenchRun::new(arguments.dir.clone(), arguments.is_quick)?;
-    if arguments.has_many_keys { measure_ten_million(&run) } else { measure_million(&run) }
+    measure_million(&run)
 }
 
 fn measure_million(run: &BenchRun) -> Result<Vec<ReportEntry>> {
@@ -83,21 +73,16 @@ fn measure_million(run: &BenchRun) -> Result<Vec<ReportEntry>> {
         compare_with_bare_sync(run)?,
     ];
     let expiry = measure_expiry(run, keys)?;
-    Ok([compare_with_peers(run, "C19", keys, &own), growth, expiry].concat())
+    Ok([compare_with_peers(run, keys, &own), growth, expiry].concat())
 }
 
-fn measure_ten_million(run: &BenchRun) -> Result<Vec<ReportEntry>> {
-    let keys = run.scaled(10 * KEYS);
-    Ok(compare_with_peers(run, "C19x10", keys, &measure_store::<Store>(run, keys)?))
-}
-
-fn compare_with_peers(run: &BenchRun, row: &str, keys: u64, own: &LoadFigures) -> Vec<ReportEntry> {
+fn compare_with_peers(run: &BenchRun, keys: u64, own: &LoadFigures) -> Vec<ReportEntry> {
     let [fjall, redb] = measure_peers(run, keys);
     let peers = [PeerOutcome::new("fjall", fjall), PeerOutcome::new("redb", redb)];
     let mut entries = Vec::new();
     for (index, (id, description, times)) in LOADS.into_iter().enumerate() {
         for peer in &peers {
-            let mut entry = load(&format!("{row}.{id}.{}", peer.name), description, own[index]);
+            let mut entry = load(&format!("C19.{id}.{}", peer.name), description, own[index]);
             entry.peer_load = peer.figures.as_ref().ok().map(|loads| loads[index]);
             let entry = entry.peer(peer, |loads| loads[index].per_second);
             entries.push(if let Some(times) = times {

@@ -233,7 +233,7 @@ impl RespServer<'_> {
 }
 
 /// Runs `redis-benchmark`. `pids` are the processes whose CPU time counts.
-pub(super) fn run_benchmark<'a>(
+fn run_benchmark<'a>(
     address: SocketAddr,
     pids: &[u32],
     requests: u64,

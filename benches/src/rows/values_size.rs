@@ -62,13 +62,13 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
         };
         entries.extend([
             figure("memory", "memory beyond key and value", filled.overhead_bytes, "B")
-                .peer(&redis, |it| it.0)
+                .peer(&redis, |(overhead_bytes, _)| *overhead_bytes)
                 .target(88.0),
             figure("open", "open after a checkpoint", without_log, "s")
-                .peer(&redis, |it| it.1)
+                .peer(&redis, |(_, open_seconds)| *open_seconds)
                 .target_peer_divided_by(2.0),
             figure("replay", "open as the puts have left it", with_log, "s")
-                .peer(&redis, |it| it.1)
+                .peer(&redis, |(_, open_seconds)| *open_seconds)
                 .target_peer_divided_by(2.0),
             figure("close", "close", filled.close_seconds, "s").target(1.0),
             figure("scan", "a scan for one key, p50", filled.scan_us, "us").target(20.0),

@@ -60,7 +60,8 @@ pub fn sign_up<const N: usize>(
         let version = STAMP_MS;
         let list = list.into();
         let list = SetDeviceList { user: user.clone(), previous_version: 0, version, list };
-        let listed = SetListedDevices::new(user, version, sessions.iter().map(|it| it.0).collect());
+        let devices = sessions.iter().map(|(device, _)| *device).collect();
+        let listed = SetListedDevices::new(user, version, devices);
         commands.extend([Command::SetDeviceList(list), Command::SetListedDevices(listed)]);
     }
     commands

@@ -383,9 +383,10 @@ impl ConversationHistory {
         self.write(1 - side, writer, false);
         let is_woken = self.world.count_wake_ups(device) > before;
         let is_muted = self.model.is_muted[side];
-        match is_woken == is_muted {
-            true => Err(format!("device {device} is woken: {is_woken}; it has muted: {is_muted}")),
-            false => Ok(()),
+        if is_woken == is_muted {
+            Err(format!("device {device} is woken: {is_woken}; it has muted: {is_muted}"))
+        } else {
+            Ok(())
         }
     }
 }

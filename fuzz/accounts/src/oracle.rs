@@ -133,7 +133,8 @@ impl Oracle {
     /// A device that was started from a backup has to end with all messages of its original.
     pub(crate) fn continue_device(&mut self, copy: DeviceIndex, original: DeviceIndex) {
         self.devices[copy].installed_after = self.devices[original].installed_after;
-        (self.devices[copy].has_copy, self.devices[original].has_copy) = (true, true);
+        self.devices[copy].has_copy = true;
+        self.devices[original].has_copy = true;
     }
 
     pub(crate) fn events(&self, index: DeviceIndex) -> &[MessengerEvent] {
@@ -282,9 +283,10 @@ impl Oracle {
         {
             return Err(format!("has failed, but keeps its tick on device {index}"));
         }
-        for (index, facts) in
-            self.devices.iter().enumerate().filter(|_| is_delivered(&states[writer]))
-        {
+        if !is_delivered(&states[writer]) {
+            return Ok(());
+        }
+        for (index, facts) in self.devices.iter().enumerate() {
             let device = &devices[index];
             if !is_in_use(index)
                 || ![from, to].contains(&device.user)

@@ -90,15 +90,11 @@ impl World {
     fn take_turn(&mut self, index: DeviceIndex) -> bool {
         let device = &mut self.devices[index];
         // A kill loses either the frames that have just arrived, or those that were to be sent.
-        let is_busy = match self.turn_rng.random() {
-            true => {
-                device.exchange_frames(&mut self.server)
-                    || device.transact(None, self.server.now_ms)
-            }
-            false => {
-                device.transact(None, self.server.now_ms)
-                    || device.exchange_frames(&mut self.server)
-            }
+        #[allow(clippy::if_same_then_else, reason = "the order of the calls differs")]
+        let is_busy = if self.turn_rng.random() {
+            device.exchange_frames(&mut self.server) || device.transact(None, self.server.now_ms)
+        } else {
+            device.transact(None, self.server.now_ms) || device.exchange_frames(&mut self.server)
         };
         self.oracle.observe(index, device);
         for wake_up in std::mem::take(&mut self.server.wake_ups) {
@@ -324,7 +320,8 @@ impl World {
     pub fn wait(&mut self, mut ms: u64) {
         while ms > 0 {
             let step_ms = ms.min(7 * 86_400_000);
-            (self.server.now_ms, ms) = (self.server.now_ms + step_ms, ms - step_ms);
+            self.server.now_ms += step_ms;
+            ms -= step_ms;
             self.server.apply(&Command::Tick);
             // No connection lasts that long.
             self.devices

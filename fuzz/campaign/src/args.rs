@@ -12,7 +12,7 @@ use super::scenario::Scenario;
 /// The options of `switchboard-benches faults`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
-  switchboard-benches faults --hours 2 --parallel 4 --old-binary ./switchboard-0.3.0
+  switchboard-benches faults --hours 2 --parallel 4
   switchboard-benches faults --seed 7 --only partition,kill --logs logs
   switchboard-benches faults --scenario grow-shrink,lost-disk --short
 
@@ -24,7 +24,7 @@ pub struct CampaignArgs {
     pub(super) hours: f64,
     /// Run these scenarios instead of random faults, each on a system of its own
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
-    #[arg(conflicts_with_all = ["hours", "only", "old_binary"])]
+    #[arg(conflicts_with_all = ["hours", "only"])]
     pub(super) scenario: Vec<Scenario>,
     /// Print the scenarios and exit
     #[arg(long, exclusive = true)]
@@ -35,7 +35,7 @@ pub struct CampaignArgs {
     pub(super) rounds: Option<u64>,
     /// Run one round of the scenarios, by default of `mixed`, and succeed without a run if root or
     /// a tool is missing
-    #[arg(long, conflicts_with_all = ["hours", "seeds", "only", "old_binary"])]
+    #[arg(long, conflicts_with_all = ["hours", "seeds", "only"])]
     pub(super) short: bool,
     /// The first seed; further seeds count up from it
     #[arg(long, default_value_t = 1)]
@@ -63,9 +63,6 @@ pub struct CampaignArgs {
     /// each-loss, grow-shrink, move-shard, split-shards, move-cells and backup]
     #[arg(long, value_name = "KINDS", value_delimiter = ',')]
     pub(super) only: Vec<FaultKind>,
-    /// The binary of the last release; even seeds begin with it and upgrade under faults
-    #[arg(long, value_name = "FILE", required_if_eq("only", "upgrade"))]
-    pub(super) old_binary: Option<PathBuf>,
     /// Plant this bug in the servers, whose binary needs the feature `planted-bugs`
     #[arg(long, value_name = "NAME")]
     pub(super) planted_bug: Option<String>,

@@ -91,8 +91,6 @@ pub(super) enum FaultKind {
     TransferLeaders,
     /// One mailbox gets more messages than it may hold
     Flood,
-    /// A step of a rolling upgrade from the old binary, or a step back
-    Upgrade,
 }
 
 /// The part of the testbed that a fault changes. Faults in different lanes can overlap.
@@ -148,7 +146,7 @@ impl FaultKind {
     pub(super) fn suspends_service(self) -> bool {
         use FaultKind::*;
         let harms_any_host = matches!(self, FlappingLinks | PacketLoss | SlowLink | ClockStep);
-        let harms_several = matches!(self, LostWrites | SplitShards | Upgrade | DeadGateway);
+        let harms_several = matches!(self, LostWrites | SplitShards | DeadGateway);
         // The processes beside the cluster compete with it for the machine.
         harms_any_host || harms_several || self.kills_all_replicas() || self.is_beside()
     }
@@ -199,7 +197,6 @@ impl FaultKind {
             ReplaceNode | GrowShrink | MoveShard | SplitShards | MoveCells | Backup
             | TransferLeaders | Flood => "operations",
             WrongClocks | OneNode | ThreeCells | LoseCells | Restores => "beside",
-            Upgrade => "upgrade",
         }
     }
 

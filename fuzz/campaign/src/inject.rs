@@ -17,7 +17,6 @@ mod processes;
 mod restores;
 mod sick_node;
 mod side;
-mod upgrade;
 
 use std::ops::Range;
 use std::time::Duration;
@@ -55,8 +54,7 @@ pub(crate) struct ServerFaultInjector<'a> {
     pub(crate) servers: &'a mut ServerSet,
     pub(crate) operator: &'a ClusterOperator,
     pub(crate) traffic: &'a DeviceTraffic,
-    /// `None` until an upgrade is complete.
-    pub(crate) service: Option<&'a ServiceClients>,
+    pub(crate) service: &'a ServiceClients,
     pub(crate) logins: &'a DeviceLogins,
     pub(crate) journal: &'a SeedJournal,
     pub(crate) target: FaultTarget,
@@ -98,7 +96,6 @@ impl ServerFaultInjector<'_> {
             FaultKind::Restores => self.restore_in_any_order(),
             FaultKind::TransferLeaders => self.transfer_leaders(),
             FaultKind::Flood => self.flood_mailbox(),
-            FaultKind::Upgrade => self.take_upgrade_step(),
             _ => bail!("{kind:?} needs more than the servers"),
         }
     }
@@ -116,10 +113,10 @@ impl ServerFaultInjector<'_> {
     }
 
     /// Lets a procedure make the checks of an episode's end after each of its faults.
-    fn check_service_between_faults(&mut self, service: &ServiceClients) -> Result<()> {
+    fn check_service_between_faults(&mut self) -> Result<()> {
         self.operator.wait_until_healthy(self.servers)?;
         self.journal.end_episode();
-        service.check(self.operator, false)?;
+        self.service.check(self.operator, false)?;
         self.journal.begin_episode();
         Ok(())
     }

@@ -30,8 +30,6 @@ pub(super) struct SeedPlan {
     pub(super) splits_halfway: bool,
     pub(super) is_short: bool,
     pub(super) binary: PathBuf,
-    /// The binary that all servers begin with, if the seed upgrades.
-    pub(super) old_binary: Option<PathBuf>,
     pub(super) planted_bug: Option<String>,
     /// The interpreter for the gateway of one's own.
     pub(super) python_gateway: PathBuf,
@@ -75,16 +73,15 @@ impl SeedPlan {
 
 pub(super) fn plan_seeds(args: &CampaignArgs, binary: &Path) -> Result<Vec<SeedPlan>> {
     check_shard_count(args)?;
-    let (seeds, sources) = match args.short || !args.scenario.is_empty() {
-        true => (args.seeds.unwrap_or(1), plan_scenarios(args)),
-        false => plan_random_episodes(args).map(|(seeds, source)| (seeds, vec![source]))?,
+    let (seeds, sources) = if args.short || !args.scenario.is_empty() {
+        (args.seeds.unwrap_or(1), plan_scenarios(args))
+    } else {
+        plan_random_episodes(args).map(|(seeds, source)| (seeds, vec![source]))?
     };
     let binary = find_binary(binary)?;
-    let old_binary = args.old_binary.as_deref().map(find_binary).transpose()?;
     let python_gateway = args.python_gateway.as_deref().map(find_interpreter).transpose()?;
     let python_gateway = python_gateway.unwrap_or_else(|| DEFAULT_PYTHON.into());
     let logs = args.logs.as_deref().map(std::path::absolute).transpose()?;
-    let has_upgrades = args.only.is_empty() || args.only.contains(&FaultKind::Upgrade);
     let plan = |episodes: &EpisodeSource, seed: u64| {
         let log_dir = match episodes {
             EpisodeSource::Scenario { scenario, .. } if !args.scenario.is_empty() => {
@@ -92,7 +89,6 @@ pub(super) fn plan_seeds(args: &CampaignArgs, binary: &Path) -> Result<Vec<SeedP
             }
             _ => format!("seed-{seed}"),
         };
-        // Even seeds are left for upgrades, which run without the clients of steps.
         let splits_halfway = matches!(episodes, EpisodeSource::Random { .. })
             && args.shards.is_none()
             && args.only.is_empty()
@@ -115,7 +111,6 @@ pub(super) fn plan_seeds(args: &CampaignArgs, binary: &Path) -> Result<Vec<SeedP
             splits_halfway,
             is_short: args.short,
             binary: binary.clone(),
-            old_binary: old_binary.clone().filter(|_| has_upgrades && seed.is_multiple_of(2)),
             planted_bug: args.planted_bug.clone(),
             python_gateway: python_gateway.clone(),
             logs: logs.as_ref().map(|logs| logs.join(log_dir)),
@@ -202,12 +197,11 @@ mod tests {
     }
 
     #[test]
-    fn hours_are_divided_among_seeds_of_which_every_second_upgrades() {
-        let old = std::env::current_exe().unwrap();
-        let plans = plan(&["--hours", "0.5", "--old-binary", old.to_str().unwrap()]).unwrap();
+    fn hours_are_divided_among_seeds() {
+        let plans = plan(&["--hours", "0.5"]).unwrap();
         let seconds = |plan: &SeedPlan| (plan.timeout() - SEED_OVERTIME_MAX).as_secs();
-        let plans = plans.iter().map(|it| (it.seed, seconds(it), it.old_binary.is_some()));
-        assert_eq!(plans.collect::<Vec<_>>(), [(1, 600, false), (2, 600, true), (3, 600, false)]);
+        let plans = plans.iter().map(|it| (it.seed, seconds(it)));
+        assert_eq!(plans.collect::<Vec<_>>(), [(1, 600), (2, 600), (3, 600)]);
     }
 
     #[test]
@@ -257,13 +251,11 @@ mod tests {
             (&["--hours", "0"][..], "above 0"),
             (&["--hours", "NaN"], "above 0"),
             (&["--hours", "1", "--seeds", "2"], "need 6 or more"),
-            (&["--only", "kill,upgrade"], "--old-binary"),
             (&["--scenario", "backup", "--hours", "1"], "cannot be used with"),
             (&["--rounds", "2"], "--scenario"),
             (&["--shards", "12"], "power of two"),
             (&["--shards=1", "--only=kill,move-cells"], "move-cells needs 4 or more"),
             (&["--shards=2", "--scenario=grow-shrink"], "grow-shrink needs 4 or more"),
-            (&["--old-binary", "/"], "not a file"),
             (&["--python-gateway", "/"], "not a Python"),
         ] {
             let refusal = plan(arguments).unwrap_err().to_string();

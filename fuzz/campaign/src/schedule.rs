@@ -67,8 +67,6 @@ impl FaultDeck {
     fn new(kinds: &[FaultKind], is_included: impl Fn(FaultKind) -> bool) -> Self {
         let copies = |kind: &FaultKind| match kind {
             FaultKind::Partition => vec![*kind; PARTITIONS_PER_DECK],
-            // The steps of an upgrade have their own turns.
-            FaultKind::Upgrade => Vec::new(),
             _ => vec![*kind],
         };
         let kinds = kinds.iter().filter(|kind| is_included(**kind)).flat_map(copies).collect();
@@ -95,7 +93,6 @@ pub(super) struct FaultSchedule {
     clocks: FaultDeck,
     servers: FaultDeck,
     beside: FaultDeck,
-    is_upgrade_next: bool,
 }
 
 impl FaultSchedule {
@@ -107,7 +104,6 @@ impl FaultSchedule {
             clocks: deck(FaultLane::Clocks),
             servers: deck(FaultLane::Servers),
             beside: FaultDeck::new(kinds, FaultKind::is_beside),
-            is_upgrade_next: false,
         }
     }
 
@@ -117,22 +113,18 @@ impl FaultSchedule {
         FaultEpisode { servers: Some(split), ..FaultEpisode::default() }
     }
 
-    /// While `is_upgrading`, every second episode takes a step of the upgrade.
-    pub(super) fn next_episode(&mut self, is_upgrading: bool) -> FaultEpisode {
+    pub(super) fn next_episode(&mut self) -> FaultEpisode {
         let random = &mut self.random;
         let others = [&self.network, &self.clocks, &self.servers];
-        let has_others = is_upgrading || others.iter().any(|deck| !deck.kinds.is_empty());
+        let has_others = others.iter().any(|deck| !deck.kinds.is_empty());
         if let Some(fault) = self.beside.deal(if has_others { BESIDE_SHARE } else { 1.0 }, random) {
             return FaultEpisode { servers: Some(fault), ..FaultEpisode::default() };
         }
         let network = self.network.deal(NETWORK_SHARE, random);
         let clocks = self.clocks.deal(CLOCKS_SHARE, random);
-        self.is_upgrade_next = is_upgrading && !self.is_upgrade_next;
-        let servers = match (self.is_upgrade_next, network) {
-            (true, _) => Some(ScheduledFault::new(FaultKind::Upgrade, random)),
-            (false, Some(_)) => self.servers.deal(1.0 - NETWORK_ONLY_SHARE / NETWORK_SHARE, random),
-            (false, None) => self.servers.deal(1.0, random),
-        };
+        let servers_share =
+            if network.is_some() { 1.0 - NETWORK_ONLY_SHARE / NETWORK_SHARE } else { 1.0 };
+        let servers = self.servers.deal(servers_share, random);
         match servers {
             Some(fault) if fault.kind.is_exclusive() => {
                 FaultEpisode { servers, ..FaultEpisode::default() }
@@ -150,9 +142,9 @@ mod tests {
 
     use super::*;
 
-    fn episodes(seed: u64, kinds: &[FaultKind], is_upgrading: bool) -> Vec<FaultEpisode> {
+    fn episodes(seed: u64, kinds: &[FaultKind], count: usize) -> Vec<FaultEpisode> {
         let mut schedule = FaultSchedule::new(seed, kinds);
-        (0..200).map(|_| schedule.next_episode(is_upgrading)).collect()
+        (0..count).map(|_| schedule.next_episode()).collect()
     }
 
     fn kinds_of(episodes: &[FaultEpisode]) -> Vec<FaultKind> {
@@ -163,15 +155,15 @@ mod tests {
     #[test]
     fn a_seed_repeats_its_episodes_and_reaches_every_kind() {
         let all = FaultKind::value_variants();
-        assert_eq!(episodes(1, all, true), episodes(1, all, true));
-        assert_ne!(episodes(1, all, true), episodes(2, all, true));
-        assert_eq!(kinds_of(&episodes(1, all, true)), all);
+        assert_eq!(episodes(1, all, 1_000), episodes(1, all, 1_000));
+        assert_ne!(episodes(1, all, 1_000), episodes(2, all, 1_000));
+        assert_eq!(kinds_of(&episodes(1, all, 1_000)), all);
     }
 
     #[test]
     fn faults_beside_the_cluster_are_rare_unless_no_other_kind_is_chosen() {
         let count = |kinds| {
-            let servers = episodes(1, kinds, false).into_iter().filter_map(|it| it.servers);
+            let servers = episodes(1, kinds, 200).into_iter().filter_map(|it| it.servers);
             servers.filter(|fault| fault.kind.is_beside()).count()
         };
         assert!((5..30).contains(&count(&[FaultKind::OneNode, FaultKind::Kill])));
@@ -181,7 +173,7 @@ mod tests {
     #[test]
     fn only_the_chosen_kinds_are_dealt_and_an_exclusive_one_is_alone() {
         let chosen = [FaultKind::Partition, FaultKind::DeadGateway];
-        let episodes = episodes(1, &chosen, false);
+        let episodes = episodes(1, &chosen, 200);
         assert_eq!(kinds_of(&episodes), chosen);
         assert!(episodes.iter().all(|it| it.network.is_none() || it.servers.is_none()));
     }

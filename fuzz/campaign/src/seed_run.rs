@@ -63,7 +63,7 @@ struct SeedRun {
     servers: ServerSet,
     clients: Arc<SeedClients>,
     webhook: EventWebhook,
-    /// `None` until an upgrade is complete, because old releases do not promise this service.
+    /// Runs from the first episode until the last check of the service.
     service: Option<ServiceClients>,
     random: StdRng,
 }
@@ -101,12 +101,13 @@ impl SeedRun {
             clients.operator.check_replicas(TestCell::First, &clients.journal, true)
         });
         runtime.block_on(clients.traffic.finish(result.is_ok()));
-        let error = result.err().map(|error| match error.is::<RecoveryFailure>() {
-            true => {
+        let error = result.err().map(|error| {
+            if error.is::<RecoveryFailure>() {
                 clients.journal.check(Guarantee::Recovery, false, || format!("{error:#}"));
                 "the system has not recovered".to_owned()
+            } else {
+                format!("{error:#}")
             }
-            false => format!("{error:#}"),
         });
         let mut record = clients.journal.finish(error);
         if record.error.is_some() || !record.findings.is_empty() {
@@ -134,7 +135,7 @@ impl SeedRun {
                         is_split_pending = false;
                         FaultSchedule::split_episode(schedule_seed)
                     } else {
-                        schedule.next_episode(self.servers.has_old_format)
+                        schedule.next_episode()
                     };
                     self.run_episode(episode)?;
                 }
@@ -166,7 +167,7 @@ impl SeedRun {
     fn run_episode(&mut self, episode: FaultEpisode) -> Result<()> {
         let clients = self.clients.clone();
         let SeedClients { plan, operator, traffic, journal, .. } = &*clients;
-        if self.service.is_none() && !self.servers.has_old_format {
+        if self.service.is_none() {
             let started =
                 ServiceClients::start(plan, &self.servers, operator, &self.webhook, journal);
             self.service = Some(started?);
@@ -192,6 +193,7 @@ impl SeedRun {
     fn inject(&mut self, episode: FaultEpisode) -> Result<()> {
         let Self { network, clocks, servers, clients, service, .. } = self;
         let SeedClients { operator, logins, traffic, journal, .. } = &**clients;
+        let service = service.as_ref().context("the clients of the service have not started")?;
         let stores = servers.stores();
         let target = episode.servers.map_or(FaultTarget::Any, |fault| fault.target);
         let mut inject_in_servers =
@@ -200,7 +202,7 @@ impl SeedRun {
                     servers,
                     operator,
                     traffic,
-                    service: service.as_ref(),
+                    service,
                     logins,
                     journal,
                     target,
@@ -299,11 +301,10 @@ impl SeedClients {
         };
         let has_accidents = plan.scenario().is_none_or(|it| it == Scenario::DeviceAccidents);
         let accidents = async {
-            match has_accidents {
-                true => {
-                    check_accidents(&operator.client, plan, logins, journal, &self.is_ending).await
-                }
-                false => Ok(()),
+            if has_accidents {
+                check_accidents(&operator.client, plan, logins, journal, &self.is_ending).await
+            } else {
+                Ok(())
             }
         };
         let Self { last_clock_step, is_ending, .. } = &*self;

@@ -1,5 +1,5 @@
 //! Steady traffic between all shards, with the latency of each message. Scripts run it while they
-//! split shards, move them, or cut a cell off.
+//! split shards, move them, or upgrade a cluster.
 
 use std::io::{BufWriter, Write as _};
 use std::path::PathBuf;

@@ -28,9 +28,7 @@ pub(super) use network::{DirectedLink, HostNetwork};
 pub(super) use operator::{ClusterOperator, check_nodes};
 pub(super) use own_gateway::{OWN_GATEWAY_ADDRESS, OWN_GATEWAY_NAME, supervise_own_gateway};
 pub(super) use redis_cli::{RedisCli, start_load_balancer};
-pub(super) use servers::{
-    CA_FILE, LOGIN_KEY_FILE, RecoveryFailure, SECRET_FILE, ServerRelease, ServerSet,
-};
+pub(super) use servers::{CA_FILE, LOGIN_KEY_FILE, RecoveryFailure, SECRET_FILE, ServerSet};
 pub(super) use side_cluster::{SIDE_DISK, SideCluster};
 
 use crate::limits::RECOVERY_TIMEOUT;

@@ -183,7 +183,10 @@ impl ValueWorkload {
             (_, 0..=5) => return (key, ValueCall::Get),
             (_, 6) => (ValueEdit::Touch, seen),
             (LOCK, _) | (_, 7) => (ValueEdit::Put(number), Some(0)),
-            (_, 8) => (ValueEdit::Delete, seen.filter(|_| below(2) == 0)),
+            (_, 8) => {
+                let is_conditional = seen.is_some() && below(2) == 0;
+                (ValueEdit::Delete, if is_conditional { seen } else { None })
+            }
             (_, 9) => (ValueEdit::Put(number), None),
             (COUNTER, 10..=13) => (ValueEdit::Increment(number), None),
             _ => (ValueEdit::Put(number), seen),

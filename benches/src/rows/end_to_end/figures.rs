@@ -126,7 +126,8 @@ impl RowLoad {
             Rate(times) => rate = rate.target_times_peer(times),
             Cpu(times) => cpu = cpu.target_times_peer(times),
             CpuAndMedian(cpu_times, p50_times) => {
-                (cpu, p50) = (cpu.target_times_peer(cpu_times), p50.target_times_peer(p50_times));
+                cpu = cpu.target_times_peer(cpu_times);
+                p50 = p50.target_times_peer(p50_times);
             }
         }
         [rate, cpu, p50, compared(&ids[3], "p99", "ms", |run| run.p99_ms)]

@@ -74,7 +74,8 @@ pub(super) fn read_screen(world: &World, side: Side, device: DeviceIndex) -> Scr
 impl ShownMessage {
     fn new((message, annotations): &(LocalMessage, Annotations)) -> Self {
         let reactions = annotations.reactions.iter().map(|it| (it.user.clone(), it.emoji.clone()));
-        let text = message.body.text().filter(|_| !annotations.is_deleted).map(str::to_owned);
+        let text =
+            if annotations.is_deleted { None } else { message.body.text().map(str::to_owned) };
         Self { text, reactions: reactions.collect() }
     }
 }
@@ -100,9 +101,9 @@ impl ConversationModel {
     }
 
     pub(super) fn note_reading(&mut self, side: Side, screen: &Screen) {
-        for (message, _) in screen.iter().filter(|it| it.0.key.from_user != USERS[side].as_bytes())
-        {
-            if let Some(written) = self.messages.get_mut(&message.key) {
+        for (message, _) in screen {
+            let is_received = message.key.from_user != USERS[side].as_bytes();
+            if is_received && let Some(written) = self.messages.get_mut(&message.key) {
                 written.must_be_unread = false;
                 written.is_read = true;
             }
@@ -112,9 +113,11 @@ impl ConversationModel {
     /// A device of this side may lack messages. They may have disappeared at their sender before it
     /// asks for them.
     pub(super) fn note_loss(&mut self, side: Side) {
-        let received =
-            self.messages.iter_mut().filter(|it| it.0.from_user != USERS[side].as_bytes());
-        received.for_each(|(_, message)| message.must_be_unread = false);
+        for (key, message) in &mut self.messages {
+            if key.from_user != USERS[side].as_bytes() {
+                message.must_be_unread = false;
+            }
+        }
     }
 
     pub(super) fn clear(&mut self, side: Side) {
@@ -157,8 +160,8 @@ impl ConversationModel {
             let is_gone = message.life_ms > 0
                 || self.removed[side].contains(key)
                 || self.is_blocked_for(side, key);
-            let expected = Some(&message.shown).filter(|_| !is_gone);
-            let shown = screen.iter().find(|it| it.0.key == *key).map(ShownMessage::new);
+            let expected = if is_gone { None } else { Some(&message.shown) };
+            let shown = screen.iter().find(|(shown, _)| shown.key == *key).map(ShownMessage::new);
             if shown.as_ref() != expected {
                 return Err(format!("shows {} as {shown:?}, not {expected:?}", message.name));
             }
@@ -166,27 +169,29 @@ impl ConversationModel {
             // deletes that.
             let has_waiting_edit = self.is_blocked_for(side, key) && message.shown.text.is_some();
             let count = if has_waiting_edit { 1 } else { usize::MAX };
-            let mut texts = self.texts.iter().filter(|it| it.0 == *key).take(count);
+            let mut texts = self.texts.iter().filter(|(text_key, _)| text_key == key).take(count);
             if expected.is_none_or(|it| it.text.is_none())
                 && let Some((_, text)) = texts.find(|(_, text)| world.stores(device, text))
             {
                 return Err(format!("still stores {text}"));
             }
         }
-        if let Some((unknown, _)) = screen.iter().find(|it| !self.messages.contains_key(&it.0.key))
+        if let Some((unknown, _)) =
+            screen.iter().find(|(shown, _)| !self.messages.contains_key(&shown.key))
         {
             return Err(format!("shows {:?}, which nobody has written", unknown.body.text()));
         }
-        match world.page(device, USERS[1 - side]).marks.is_empty() {
-            true => Ok(()),
-            false => Err("shows a gap".to_owned()),
+        if world.page(device, USERS[1 - side]).marks.is_empty() {
+            Ok(())
+        } else {
+            Err("shows a gap".to_owned())
         }
     }
 
     /// The messages of one device stand in the order in which they were written.
     fn check_order(&self, screen: &Screen) -> Result<(), String> {
         let mut last_by_writer = BTreeMap::new();
-        for message in screen.iter().map(|it| &self.messages[&it.0.key]) {
+        for message in screen.iter().map(|(shown, _)| &self.messages[&shown.key]) {
             let last = last_by_writer.insert(message.writer, message);
             if let Some(last) = last.filter(|it| it.number > message.number) {
                 return Err(format!("shows {} before {}", last.name, message.name));
@@ -203,9 +208,10 @@ impl ConversationModel {
             return Err(format!("has {settings:?}"));
         }
         let noticed = world.page(device, other).messages.iter().rev().find_map(timer_of);
-        match self.has_cleared[side] || noticed.unwrap_or(0) == self.timer_seconds {
-            true => Ok(()),
-            false => Err(format!("last names the timer {noticed:?}, but has {settings:?}")),
+        if self.has_cleared[side] || noticed.unwrap_or(0) == self.timer_seconds {
+            Ok(())
+        } else {
+            Err(format!("last names the timer {noticed:?}, but has {settings:?}"))
         }
     }
 }

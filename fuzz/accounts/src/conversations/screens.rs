@@ -198,8 +198,10 @@ impl ScreenLog {
         screen: &Screen,
     ) -> Result<(), String> {
         let log = self.devices.entry(device).or_default();
-        for (key, appearance) in log.messages.iter_mut().filter(|it| !it.1.is_gone) {
-            appearance.is_gone = screen.iter().all(|it| it.0.key != *key);
+        for (key, appearance) in
+            log.messages.iter_mut().filter(|(_, appearance)| !appearance.is_gone)
+        {
+            appearance.is_gone = screen.iter().all(|(shown, _)| shown.key != *key);
             let timer = self.timers.get(&(side, key.clone()));
             if !appearance.is_gone
                 || timer.is_some_and(|timer| timer.has_clock_jumped)

@@ -24,7 +24,12 @@ fn read_own_texts(device: &Device, user: &str) -> Vec<LocalMessage> {
             && !annotations.is_deleted
             && silent_message::mark(id) != id
     };
-    page.messages.into_iter().zip(page.annotations).filter(is_text).map(|it| it.0).collect()
+    page.messages
+        .into_iter()
+        .zip(page.annotations)
+        .filter(is_text)
+        .map(|(message, _)| message)
+        .collect()
 }
 
 impl Oracle {

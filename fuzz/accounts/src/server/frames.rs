@@ -101,7 +101,7 @@ impl Server {
         for message in page.messages {
             let seq = message.seq;
             let is_own = message.from.user == connection.device.user;
-            let original = own_copy::original(&message.message_id).filter(|_| is_own);
+            let original = if is_own { own_copy::original(&message.message_id) } else { None };
             connection.delivered_up_to = seq;
             connection.unacked.insert(seq, message.clone());
             if message.kind == MessageKind::Receipt {
@@ -207,7 +207,9 @@ impl Server {
         self.note_wake_ups(&message, &reply);
         let code = match reply.status {
             CommandStatus::Ok | CommandStatus::Duplicate => {
-                if let Some(message_id) = own_copy::id(&id).filter(|_| send.to_own_devices) {
+                if send.to_own_devices
+                    && let Some(message_id) = own_copy::id(&id)
+                {
                     let to_user = message.from.user.clone();
                     self.enqueue(Enqueue { to_user, message_id, ..message }, None);
                 }
@@ -325,7 +327,8 @@ impl Server {
                     previous_version: 0,
                 });
                 let removed = self.shard.removed_devices(&user).into_iter().map(u32::from);
-                let removed_devices = removed.filter(|_| user == from.user).collect();
+                let removed_devices =
+                    if user == from.user { removed.collect() } else { Vec::new() };
                 Response::Devices(v1::DevicesResponse {
                     device_list,
                     removed_devices,

@@ -111,7 +111,9 @@ impl World {
     ) -> ([u8; 16], ContentCall) {
         let id = self.new_message_id();
         let mut file = Attachment::default();
-        (file.name, file.media_type, file.bytes) = ("a.txt".into(), "text/plain".into(), 1);
+        file.name = "a.txt".into();
+        file.media_type = "text/plain".into();
+        file.bytes = 1;
         let mut digest = [0; 32];
         digest[..16].copy_from_slice(&id);
         let upload = NewUpload {

@@ -121,7 +121,8 @@ fn the_application_chooses_what_is_unread_and_what_is_stored() {
     let (mut world, alice, bob) = quick_friends(1, 100);
     let custom = |kind: &str, is_transient| {
         let mut content = CustomContent::new(kind, [1]);
-        (content.is_never_unread, content.is_transient) = (true, is_transient);
+        content.is_never_unread = true;
+        content.is_transient = is_transient;
         ContentCall::SendCustom { to_user: "bob".into(), content, fallback: String::new() }
     };
     world.change(alice, custom("call.offer", true));

@@ -447,7 +447,8 @@ fn messages_that_a_back_end_sends_with_one_id_appear_in_each_conversation() {
 #[test]
 fn unreadable_messages_of_one_sender_are_bounded() {
     let mut world = World::new(1, 10_000, None);
-    let (_, bob) = (world.install("alice", Some(1)), world.install("bob", None));
+    world.install("alice", Some(1));
+    let bob = world.install("bob", None);
     world.send(bob, "alice", "no stranger");
     (0..UNSUPPORTED_PER_USER_MAX + 10)
         .for_each(|_| world.send_bytes("alice", "bob", b"\xffSBE\x09"));

@@ -149,7 +149,10 @@ impl MessageLedger {
     /// Writes the results to the journal. Unless `has_drained` is set, messages may still be on
     /// their way, so those that are missing are neither checks nor violations.
     pub(super) fn finish(&mut self, has_drained: bool) {
-        for (id, message) in self.open.drain().filter(|_| has_drained) {
+        if !has_drained {
+            self.open.clear();
+        }
+        for (id, message) in self.open.drain() {
             for (user, by, state) in message.early_receipts {
                 self.checker.on_receipt(user, &id, by, state, 0);
             }

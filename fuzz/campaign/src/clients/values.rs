@@ -63,7 +63,7 @@ pub(crate) async fn check_values(
         let clients = (1..=HISTORY_CLIENTS).map(|id| round.run_client(id, began + HISTORY_LENGTH));
         let appenders = (1..=APPENDING_CLIENTS)
             .map(|id| round.run_appending_client(id, began + HISTORY_LENGTH));
-        let steps = Box::pin(check_steps(&round, plan, began + HISTORY_LENGTH, journal));
+        let steps = Box::pin(check_steps(&round, began + HISTORY_LENGTH, journal));
         let run = async {
             futures::join!(join_all(clients), join_all(appenders), steps);
             round.read_appends().await
@@ -93,11 +93,7 @@ fn find_redis_access(nodes: &[String], password: String) -> Option<RedisAccess> 
 }
 
 /// Records and checks pipelines, steps on several keys, and their publications.
-async fn check_steps(round: &ValueRound, plan: &SeedPlan, end: Instant, journal: &SeedJournal) {
-    // A cluster with several shards from before format 7 ignores hash tags, also after its upgrade.
-    if plan.old_binary.is_some() {
-        return;
-    }
+async fn check_steps(round: &ValueRound, end: Instant, journal: &SeedJournal) {
     let steps = MultiKeyRound::new(round);
     let checked = steps.run_and_check(end).await;
     let history = steps.history.lock();

@@ -57,7 +57,7 @@ impl ServerFaultInjector<'_> {
 
     /// Runs a command that does not call the cluster under test.
     fn run_offline(&self, arguments: &str) -> Result<String> {
-        self.servers.run(self.servers.operator_release(), arguments)
+        self.servers.run(arguments)
     }
 
     /// Stores a message for a user, and returns its seq.
@@ -97,7 +97,7 @@ impl ServerFaultInjector<'_> {
         last_seq: u64,
         mut accident: AccidentRun<'_>,
     ) -> Result<()> {
-        let binary = self.servers.binary(self.servers.operator_release());
+        let binary = self.servers.binary();
         let binary = binary.with_errors(ErrorOutput::File(self.servers.logs.path("restored")));
         let dev = binary.start_ready(dev_args(Path::new(RESTORED_DIR)));
         let mut dev = dev.context("the restored messenger does not start")?;

@@ -13,7 +13,7 @@ use switchboard_harness::ChildProcess;
 use super::{ServerFaultInjector, choose};
 use crate::clients::{USERS_PER_GROUP, user_name};
 use crate::limits::{ABORTED_MOVE_ONE_IN, HISTORY_LENGTH};
-use crate::testbed::{ServerRelease, TestCell, TestHost};
+use crate::testbed::{TestCell, TestHost};
 
 const COMMAND_LOG: &str = "cell-move";
 /// The last words of the lines in that log.
@@ -53,8 +53,8 @@ impl ServerFaultInjector<'_> {
         self.run_command(&format!("cell init {first}"))?;
         let second = cell_settings(TestCell::Second, &[gateway]);
         self.run_command(&format!("cell add {second} --cell-store {}", store.address()))?;
-        self.servers.add(chat, ServerRelease::New)?;
-        self.servers.add(gateway, ServerRelease::New)?;
+        self.servers.add(chat)?;
+        self.servers.add(gateway)?;
         self.wait_until_ready()
     }
 
@@ -76,8 +76,7 @@ impl ServerFaultInjector<'_> {
         let arguments = move_command(shard, to);
         let victims = self.choose_victims();
         let asked = self.servers.stores_of(choose(&TestCell::BOTH, self.random))[0].address();
-        let mut command =
-            self.servers.command(ServerRelease::New, &format!("{arguments} --store {asked}"));
+        let mut command = self.servers.command(&format!("{arguments} --store {asked}"));
         command.stdin(Stdio::null()).stdout(Stdio::null());
         let mut log = self.servers.logs.open(COMMAND_LOG)?;
         writeln!(log, "{arguments}: beginning")?;

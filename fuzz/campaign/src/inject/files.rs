@@ -11,10 +11,7 @@ use super::flipped_bit::SEGMENT_MIB;
 use crate::clients::first_device;
 use crate::limits::OUTAGE_MS;
 use crate::results::Guarantee;
-use crate::testbed::{ServerRelease, StoreDisk, TestHost, run_tool};
-
-/// The last release does not survive these faults.
-const ONLY_OLD_STORES: &str = "nothing happens, because all stores have the old binary";
+use crate::testbed::{StoreDisk, run_tool};
 
 /// A process that gets no new file descriptors.
 pub(super) struct DescriptorShortage {
@@ -37,7 +34,7 @@ impl DescriptorShortage {
 
 impl ServerFaultInjector<'_> {
     pub(super) fn take_descriptors(&mut self) -> Result<String> {
-        let Some(host) = self.choose_new_store() else { return Ok(ONLY_OLD_STORES.to_owned()) };
+        let host = self.choose_store();
         self.servers.ensure_running(host)?;
         // A process that is still opening its files may exit.
         self.operator.wait_until_healthy(self.servers)?;
@@ -64,7 +61,7 @@ impl ServerFaultInjector<'_> {
 
     /// The store must refuse to start and change nothing, so that the whole file repairs it.
     pub(super) fn shorten_file(&mut self) -> Result<String> {
-        let Some(host) = self.choose_new_store() else { return Ok(ONLY_OLD_STORES.to_owned()) };
+        let host = self.choose_store();
         self.servers.stop(host)?;
         let mut frames = self.inspect_frames(host)?;
         let newest = frames.last().context("the log has no frame")?.segment;
@@ -88,11 +85,5 @@ impl ServerFaultInjector<'_> {
         std::fs::File::open(&path)?.sync_all()?;
         self.servers.start(host)?;
         Ok(description)
-    }
-
-    fn choose_new_store(&mut self) -> Option<TestHost> {
-        let mut stores = self.servers.stores();
-        stores.retain(|host| self.servers.release(*host) == ServerRelease::New);
-        stores.choose(self.random).copied()
     }
 }

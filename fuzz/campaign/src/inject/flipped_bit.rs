@@ -109,7 +109,7 @@ impl ServerFaultInjector<'_> {
     /// Lists the frames in the log of a stopped store, oldest first.
     pub(super) fn inspect_frames(&self, host: TestHost) -> Result<Vec<InspectedFrame>> {
         let inspect = format!("log inspect {} --frames", StoreDisk(host).data_dir());
-        let lines = self.servers.run(self.servers.release(host), &inspect)?;
+        let lines = self.servers.run(&inspect)?;
         Ok(lines.lines().map(serde_json::from_str).collect::<Result<_, _>>()?)
     }
 
@@ -149,7 +149,7 @@ impl ServerFaultInjector<'_> {
         file_name: &str,
     ) -> Result<Option<String>> {
         let scrub = format!("log scrub {} --output json", StoreDisk(host).data_dir());
-        let scrub = self.servers.command(self.servers.release(host), &scrub).output()?;
+        let scrub = self.servers.command(&scrub).output()?;
         if scrub.status.success() || !String::from_utf8_lossy(&scrub.stdout).contains(file_name) {
             return Ok(Some("`log scrub` does not name the file".to_owned()));
         }

@@ -7,15 +7,11 @@ use super::ServerFaultInjector;
 use crate::results::Guarantee;
 use crate::testbed::{StoreDisk, TestHost, run_tool};
 
-const OLD_FORMAT: &str = "nothing happens, because the cluster has the old format";
 /// The older copy of a data directory.
 const SNAPSHOT_DIR: &str = "snapshot";
 
 impl ServerFaultInjector<'_> {
     pub(super) fn forget_single(&mut self) -> Result<String> {
-        if self.servers.has_old_format {
-            return Ok(OLD_FORMAT.to_owned());
-        }
         let host = self.choose_store();
         self.servers.kill(host)?;
         StoreDisk(host).remove()?;
@@ -24,7 +20,7 @@ impl ServerFaultInjector<'_> {
         // The node prints its addresses only after it has decided whether to found a cluster.
         self.servers.wait_listening(host)?;
         let list = format!("shard list --store {}", host.address());
-        let has_cluster = self.servers.run(self.servers.release(host), &list).is_ok();
+        let has_cluster = self.servers.run(&list).is_ok();
         self.journal.check(Guarantee::MistakesRefused, !has_cluster, || {
             format!("{host} has founded a second cluster at the address of a member")
         });
@@ -33,9 +29,6 @@ impl ServerFaultInjector<'_> {
     }
 
     pub(super) fn return_to_old_disk(&mut self) -> Result<String> {
-        if self.servers.has_old_format {
-            return Ok(OLD_FORMAT.to_owned());
-        }
         let host = self.choose_store();
         let data = StoreDisk(host).data_dir();
         self.stop_or_kill(host)?;
@@ -57,9 +50,6 @@ impl ServerFaultInjector<'_> {
 
     /// Each node gets the address of another one, so calls to the old addresses are even answered.
     pub(super) fn change_addresses(&mut self) -> Result<String> {
-        if self.servers.has_old_format {
-            return Ok(OLD_FORMAT.to_owned());
-        }
         let stores = self.servers.stores();
         stores.iter().try_for_each(|host| self.servers.kill(*host))?;
         stores.windows(2).try_for_each(|pair| self.servers.swap_stores(pair[0], pair[1]))?;

@@ -9,15 +9,13 @@ use switchboard_harness::Signal;
 
 use super::partition::links_between;
 use super::{ServerFaultInjector, choose};
-use crate::clients::{ServiceClients, ServiceFigures};
+use crate::clients::ServiceFigures;
 use crate::fault_kind::FaultKind;
 use crate::limits::{
     KILL_WAIT_MAX, LOSS_LENGTH, SILENT_LOSS_WAIT_MAX, STOP_TIMEOUT, USUAL_SYNC_MS,
 };
 use crate::results::Guarantee;
 use crate::testbed::{HostNetwork, TestHost};
-
-const OLD_FORMAT: &str = "no store is lost before the upgrade is complete";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum NodeLoss {
@@ -48,27 +46,24 @@ impl NodeLoss {
 impl ServerFaultInjector<'_> {
     /// Only reports the figures, because other seeds may share the machine.
     pub(crate) fn lose_node(&mut self, network: &mut HostNetwork) -> Result<String> {
-        let Some(service) = self.service else { return Ok(OLD_FORMAT.to_owned()) };
         let loss = choose(&NodeLoss::ALL, self.random);
         let hits_leader = self.random.random();
-        let (description, _) = self.measure_loss(service, loss, hits_leader, network)?;
+        let (description, _) = self.measure_loss(loss, hits_leader, network)?;
         Ok(description)
     }
 
     pub(crate) fn run_each_loss(&mut self, network: &mut HostNetwork) -> Result<String> {
-        let Some(service) = self.service else { return Ok(OLD_FORMAT.to_owned()) };
         for loss in NodeLoss::ALL {
             for hits_leader in [true, false] {
                 let began = Instant::now();
-                let (description, figures) =
-                    self.measure_loss(service, loss, hits_leader, network)?;
+                let (description, figures) = self.measure_loss(loss, hits_leader, network)?;
                 for at_gateway in [figures.ours, figures.own] {
                     let is_in_time = at_gateway.longest_wait <= loss.wait_max();
                     let is_kept = is_in_time && at_gateway.closed_connections == 0;
                     self.journal.check(Guarantee::Service, is_kept, || description.clone());
                 }
                 self.journal.add_fault(FaultKind::LostNode, began, description);
-                self.check_service_between_faults(service)?;
+                self.check_service_between_faults()?;
             }
         }
         Ok("each loss hits the leader and a follower".to_owned())
@@ -77,7 +72,6 @@ impl ServerFaultInjector<'_> {
     /// The figures include the return of the node.
     fn measure_loss(
         &mut self,
-        service: &ServiceClients,
         loss: NodeLoss,
         hits_leader: bool,
         network: &mut HostNetwork,
@@ -86,7 +80,7 @@ impl ServerFaultInjector<'_> {
         let lost = stores[0];
         let delays = stores.iter().map(|host| self.delay_writes(*host, USUAL_SYNC_MS));
         let mut delays = delays.collect::<Result<Vec<_>>>()?;
-        service.begin_measuring(self.operator, lost)?;
+        self.service.begin_measuring(self.operator, lost)?;
         let leads_meta_group = self.leads_meta_group(lost)?;
         self.give_lead_to(if hits_leader { lost } else { stores[1] })?;
 
@@ -103,7 +97,7 @@ impl ServerFaultInjector<'_> {
             NodeLoss::CutOff => network.heal()?,
         }
         self.operator.wait_until_healthy(self.servers)?;
-        let figures = service.end_measuring(self.operator, began)?;
+        let figures = self.service.end_measuring(self.operator, began)?;
         for delay in &mut delays {
             if delay.is_running() {
                 delay.terminate(STOP_TIMEOUT)?;

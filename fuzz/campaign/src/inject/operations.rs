@@ -29,7 +29,7 @@ impl ServerFaultInjector<'_> {
         if is_dead {
             self.servers.kill(old)?;
         }
-        self.servers.add(new, self.servers.release(old))?;
+        self.servers.add(new)?;
         let node = NodeInfo { node_id: self.servers.node_id(new), address: new.address() };
         self.operator.repeat("add a node", async |client| {
             Ok(client.add_node(node.clone(), "", false).await?)

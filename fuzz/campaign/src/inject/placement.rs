@@ -77,7 +77,7 @@ impl ServerFaultInjector<'_> {
     /// Starts a node on a free host, and waits until it is a member.
     fn add_node(&mut self) -> Result<TestHost> {
         let host = self.servers.free_store_host()?;
-        self.servers.add(host, self.servers.operator_release())?;
+        self.servers.add(host)?;
         self.run_command(&format!("node add {} {}", self.servers.node_id(host), host.address()))?;
         self.operator.repeat("see a new node join", async |_| {
             ensure!(self.servers.is_ready(host), "{host} is not ready");

@@ -12,7 +12,6 @@ use switchboard_harness::{ErrorOutput, TestProcess, dev_args};
 use super::ServerFaultInjector;
 use crate::limits::{SWEEP_INTERVAL_MS, SWEEP_WAIT};
 use crate::results::Guarantee;
-use crate::testbed::ServerRelease;
 
 /// Holds all files of this fault, and is removed at its end.
 const RESTORES_DIR: &str = "restores";
@@ -90,7 +89,7 @@ impl ServerFaultInjector<'_> {
     fn start_restored(&self, backup: &SavedState, dir: &str, days: u32) -> Result<TestProcess> {
         let SavedState { file, version, .. } = backup;
         let restore = format!("backup restore {file} --data {RESTORES_DIR}/{dir}");
-        self.servers.run(ServerRelease::New, &restore)?;
+        self.servers.run(&restore)?;
         let messenger = self.start_messenger(dir, days)?;
         let listed = self.operate(&messenger, "value list key")?;
         self.journal.check(Guarantee::Backups, listed.contains(&version.to_string()), || {
@@ -101,7 +100,7 @@ impl ServerFaultInjector<'_> {
 
     fn start_messenger(&self, dir: &str, backup_days: u32) -> Result<TestProcess> {
         let log = ErrorOutput::File(self.servers.logs.path(format!("restores-{dir}")));
-        let binary = self.servers.binary(ServerRelease::New).with_errors(log).with_variables([
+        let binary = self.servers.binary().with_errors(log).with_variables([
             ("SWITCHBOARD_SEGMENT_BYTES", "4194304"),
             ("SWITCHBOARD_ATTACHMENTS__DIRECTORY", STORAGE_DIR),
             ("SWITCHBOARD_ATTACHMENTS__RESERVE_BYTES", "0"),
@@ -115,7 +114,7 @@ impl ServerFaultInjector<'_> {
 
     fn operate(&self, messenger: &TestProcess, arguments: &str) -> Result<String> {
         let store = messenger.address("store-grpc")?;
-        self.servers.run(ServerRelease::New, &format!("{arguments} --output json --store {store}"))
+        self.servers.run(&format!("{arguments} --output json --store {store}"))
     }
 
     /// Lets a new user send a file to another new one.
@@ -126,7 +125,7 @@ impl ServerFaultInjector<'_> {
         let reader = format!("reader-of-{user}");
         for (user, words) in [(&*reader, "recv"), (user, &format!("send {reader} --file {file}"))] {
             let device = format!("--as {user} --gateway {gateway} --data {RESTORES_DIR}/{user}");
-            self.servers.run(ServerRelease::New, &format!("device {device} {words}"))?;
+            self.servers.run(&format!("device {device} {words}"))?;
         }
         Ok(())
     }

@@ -74,21 +74,16 @@ impl ServerFaultInjector<'_> {
             let case = SickCase { sickness, hits_leader, has_restart: false };
             let description = self.run_sick_case(case, network)?;
             self.journal.add_fault(FaultKind::SickNode, began, description);
-            if let Some(service) = self.service {
-                self.check_service_between_faults(service)?;
-            }
+            self.check_service_between_faults()?;
         }
         Ok("each sickness hits the leader and a follower".to_owned())
     }
 
     fn run_sick_case(&mut self, case: SickCase, network: &mut HostNetwork) -> Result<String> {
-        let Some(service) = self.service else {
-            return Ok("no store gets sick before the upgrade is complete".to_owned());
-        };
         let mut stores = self.servers.stores();
         stores[1..].shuffle(self.random);
         let sick = stores[0];
-        let leader = stores[usize::from(!case.hits_leader)];
+        let leader = if case.hits_leader { sick } else { stores[1] };
         let api_key = &self.operator.repeat("create an API key", async |client| {
             create_password(client, self.random.random()).await.context("no answer")
         })?;
@@ -97,7 +92,7 @@ impl ServerFaultInjector<'_> {
         let kept_place = self.store_kept_value(sick, api_key, &kept)?;
         let delays = stores.iter().map(|host| self.delay_writes(*host, USUAL_SYNC_MS));
         let mut delays = delays.collect::<Result<Vec<_>>>()?;
-        service.begin_measuring(self.operator, sick)?;
+        self.service.begin_measuring(self.operator, sick)?;
         if case.has_restart {
             self.journal.suspend_service();
         }
@@ -141,7 +136,7 @@ impl ServerFaultInjector<'_> {
             ensure!(!nodes.iter().any(shows_sickness), "{nodes:?}");
             Ok(())
         })?;
-        let figures = service.end_measuring(self.operator, began)?;
+        let figures = self.service.end_measuring(self.operator, began)?;
         let role = if case.hits_leader { "leader" } else { "follower" };
         let restart = if case.has_restart { ", while another store restarts" } else { "" };
         let what = format!("the {role} {sick} {}{restart}", case.sickness.describe());

@@ -13,7 +13,7 @@ use switchboard_sdk::{Client, ClientOptions};
 
 use crate::limits::{SIDE_CALL_TIMEOUT, SIDE_SHARDS};
 use crate::results::{Guarantee, SeedJournal};
-use crate::testbed::{ClusterOperator, SIDE_DISK, ServerRelease, ServerSet, SideCluster};
+use crate::testbed::{ClusterOperator, SIDE_DISK, ServerSet, SideCluster};
 
 pub(super) use accidents::{damage_one_node, damage_three_cells};
 pub(super) use lost_cells::lose_cells;
@@ -32,7 +32,7 @@ pub(crate) struct SideContext<'a> {
 impl SideContext<'_> {
     fn try_at(self, cluster: &SideCluster, arguments: &str) -> Result<String> {
         let arguments = format!("{arguments} --output json --store {}", cluster.addresses());
-        self.servers.run(ServerRelease::New, &arguments)
+        self.servers.run(&arguments)
     }
 
     fn run_at(self, cluster: &SideCluster, arguments: &str) -> Result<String> {
@@ -147,7 +147,8 @@ impl<'a> SideSystem<'a> {
                 cluster.name
             )
         });
-        (key.content, key.version) = (Some(content), version.max(highest));
+        key.content = Some(content);
+        key.version = version.max(highest);
         Ok(())
     }
 
@@ -171,8 +172,10 @@ impl<'a> SideSystem<'a> {
 
     /// Expects the contents of `earlier` in the shards that a cluster has.
     fn roll_back(&mut self, cluster: usize, earlier: Vec<ShardKey>) {
-        for (key, earlier) in self.keys.iter_mut().zip(earlier).filter(|it| it.0.owner == cluster) {
-            key.content = earlier.content;
+        for (key, earlier) in self.keys.iter_mut().zip(earlier) {
+            if key.owner == cluster {
+                key.content = earlier.content;
+            }
         }
     }
 }

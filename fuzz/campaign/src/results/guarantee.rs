@@ -20,7 +20,6 @@ pub(crate) enum Guarantee {
     OneConnection,
     DeadGatewayHidden,
     TicksAreTrue,
-    Formats,
     Receipts,
     Encryption,
     MistakesRefused,
@@ -34,7 +33,7 @@ pub(crate) enum Guarantee {
 }
 
 impl Guarantee {
-    pub(super) const ALL: [Self; 23] = [
+    pub(super) const ALL: [Self; 22] = [
         Self::SentIsSafe,
         Self::Values,
         Self::Linearizable,
@@ -47,7 +46,6 @@ impl Guarantee {
         Self::OneConnection,
         Self::DeadGatewayHidden,
         Self::TicksAreTrue,
-        Self::Formats,
         Self::Receipts,
         Self::Encryption,
         Self::MistakesRefused,
@@ -74,7 +72,6 @@ impl Guarantee {
             Self::OneConnection => "10. One valid connection per device",
             Self::DeadGatewayHidden => "11. A dead gateway is hidden at once",
             Self::TicksAreTrue => "12. A tick never lies",
-            Self::Formats => "Formats and releases",
             Self::Receipts => "Receipts come back",
             Self::Encryption => "Encrypted messages can be read",
             Self::MistakesRefused => "Harmful commands are refused",
@@ -134,10 +131,6 @@ impl Guarantee {
                 "One order of the calls explains all answers in 8 s of a key's history. In it, a \
                  repeated write takes effect once, and an expired value is not read. Or a value \
                  has its content and lifetime after an accident."
-            }
-            Self::Formats => {
-                "The format is not raised while a store runs the old binary, or it is raised when \
-                 none does."
             }
             Self::Receipts => {
                 "The sender of a shown message gets its receipts, and none for a message that was \

@@ -145,7 +145,6 @@ fn render_seed(record: &SeedRecord, is_first: bool) -> String {
          violations: {violations}"
     );
     title.extend(record.scenario.map(|it| format!(", scenario: {}", it.name_and_help().0)));
-    title.extend(record.begins_with_old_binary.then_some(", begins with the old binary"));
     title.extend(record.planted_bug.iter().map(|bug| format!(", planted bug: {bug}")));
     title.extend(record.error.as_ref().map(|_| ", ended early"));
     let is_open = is_first || violations > 0 || record.error.is_some();

@@ -16,7 +16,6 @@ pub(crate) struct SeedRecord {
     pub(crate) scenario: Option<Scenario>,
     pub(crate) seconds: f64,
     pub(crate) messages_per_second: u64,
-    pub(crate) begins_with_old_binary: bool,
     pub(crate) planted_bug: Option<String>,
     pub(crate) faults: Vec<InjectedFault>,
     pub(crate) tallies: BTreeMap<Guarantee, CheckTally>,
@@ -67,7 +66,6 @@ impl SeedRecord {
             seed: plan.seed,
             scenario: plan.scenario(),
             messages_per_second: plan.messages_per_second,
-            begins_with_old_binary: plan.old_binary.is_some(),
             planted_bug: plan.planted_bug.clone(),
             ..Self::default()
         }

@@ -24,10 +24,9 @@ pub(crate) struct ClusterOperator {
 impl ClusterOperator {
     /// Starts three stores, the chat processes and the gateways, and waits until they are healthy.
     pub(crate) fn install(servers: &mut ServerSet, shards: u32, runtime: &Handle) -> Result<Self> {
-        let release = servers.operator_release();
         servers.create_cluster(TestCell::First, shards)?;
         for host in TestHost::CHATS.into_iter().chain(TestHost::GATEWAYS) {
-            servers.add(host, release)?;
+            servers.add(host)?;
         }
         let _runtime = runtime.enter();
         let addresses = TestHost::STORES.map(TestHost::address);

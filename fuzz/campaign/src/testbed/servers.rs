@@ -29,12 +29,6 @@ const STORE_SETTINGS: [(&str, &str); 3] = [
     ("SWITCHBOARD_LOG_BYTES_MAX", "16777216"),
 ];
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ServerRelease {
-    Old,
-    New,
-}
-
 /// An error of the system under test, and not of the testbed: a process has crashed, or the cluster
 /// does not do what an operator asks for.
 #[derive(Debug)]
@@ -50,7 +44,6 @@ impl std::fmt::Display for RecoveryFailure {
 struct HostedServer {
     /// 0 unless it is a store.
     node_id: u64,
-    release: ServerRelease,
     process: Option<TestProcess>,
     /// The last result of [`ServerSet::is_ready`].
     is_ready: bool,
@@ -63,44 +56,34 @@ pub(crate) struct ServerSet {
     /// By cell, so that both use the same ids.
     last_node_ids: [u64; 2],
     pub(crate) logs: ServerLogs,
-    /// Whether the cluster writes the format of the old release.
-    pub(crate) has_old_format: bool,
 }
 
 impl ServerSet {
     /// Creates keys and certificates. No server runs yet.
     pub(crate) fn create(plan: &SeedPlan, clocks: HostClocks) -> Result<Self> {
-        let has_old_format = plan.old_binary.is_some();
         let servers = BTreeMap::new();
         let logs = ServerLogs::create(plan.logs.as_deref())?;
-        let set = Self {
-            plan: plan.clone(),
-            clocks,
-            servers,
-            last_node_ids: [0; 2],
-            logs,
-            has_old_format,
-        };
+        let set = Self { plan: plan.clone(), clocks, servers, last_node_ids: [0; 2], logs };
         let [first, second] = TestHost::GATEWAYS;
         let [.., third] = TestHost::SECOND_CELL;
         let gateways = [first, second, third].map(|host| host.ip().to_string()).join(",");
-        set.run(ServerRelease::New, &format!("token key {LOGIN_KEY_FILE}"))?;
+        set.run(&format!("token key {LOGIN_KEY_FILE}"))?;
         std::fs::write(SECRET_FILE, Alphanumeric.sample_string(&mut rand::rng(), SECRET_CHARS))?;
-        set.run(ServerRelease::New, "cert init")?;
-        set.run(ServerRelease::New, &format!("cert issue gateway --host {gateways}"))?;
-        set.clocks.ensure_offsets_work(set.binary(ServerRelease::New), LOGIN_KEY_FILE)?;
+        set.run("cert init")?;
+        set.run(&format!("cert issue gateway --host {gateways}"))?;
+        set.clocks.ensure_offsets_work(set.binary(), LOGIN_KEY_FILE)?;
         Ok(set)
     }
 
-    /// The command `switchboard ARGUMENTS` of a release, on the host of the clients.
-    pub(crate) fn command(&self, release: ServerRelease, arguments: &str) -> Command {
-        self.binary(release).command(arguments.split_whitespace())
+    /// The command `switchboard ARGUMENTS`, on the host of the clients.
+    pub(crate) fn command(&self, arguments: &str) -> Command {
+        self.binary().command(arguments.split_whitespace())
     }
 
     /// Runs such a command for at most `RECOVERY_TIMEOUT`, and returns its output.
-    pub(crate) fn run(&self, release: ServerRelease, arguments: &str) -> Result<String> {
+    pub(crate) fn run(&self, arguments: &str) -> Result<String> {
         let timeout = ["timeout", "-v", &RECOVERY_TIMEOUT.as_secs().to_string()];
-        self.binary(release).with_wrapper(timeout).run(arguments.split_whitespace())
+        self.binary().with_wrapper(timeout).run(arguments.split_whitespace())
     }
 
     /// Runs an operator's command once, with the addresses of all stores.
@@ -109,22 +92,16 @@ impl ServerSet {
         // A command asks the first node for the shard map, and a node with an empty disk has none.
         stores.sort_by_key(|host| !self.servers[host].is_ready);
         let stores: Vec<_> = stores.into_iter().map(TestHost::address).collect();
-        self.run(self.operator_release(), &format!("{arguments} --store {}", stores.join(",")))
+        self.run(&format!("{arguments} --store {}", stores.join(",")))
     }
 
-    /// The release that an operator uses for commands and for new nodes.
-    pub(crate) fn operator_release(&self) -> ServerRelease {
-        if self.has_old_format { ServerRelease::Old } else { ServerRelease::New }
-    }
-
-    pub(crate) fn binary(&self, release: ServerRelease) -> TestBinary {
-        let old = self.plan.old_binary.as_ref().filter(|_| release == ServerRelease::Old);
+    pub(crate) fn binary(&self) -> TestBinary {
         let planted_bug = self.plan.planted_bug.iter().map(|bug| ("PLANTED_BUG", bug));
-        isolated_binary(old.unwrap_or(&self.plan.binary)).with_variables(planted_bug)
+        isolated_binary(&self.plan.binary).with_variables(planted_bug)
     }
 
     /// Adds a server and starts it. A store gets a new node id and an empty disk.
-    pub(crate) fn add(&mut self, host: TestHost, release: ServerRelease) -> Result<()> {
+    pub(crate) fn add(&mut self, host: TestHost) -> Result<()> {
         let mut node_id = 0;
         if host.is_store() {
             StoreDisk(host).create()?;
@@ -132,20 +109,18 @@ impl ServerSet {
             *last += 1;
             node_id = *last;
         }
-        self.servers
-            .insert(host, HostedServer { node_id, release, process: None, is_ready: false });
+        self.servers.insert(host, HostedServer { node_id, process: None, is_ready: false });
         self.start(host)
     }
 
     /// Starts three stores, and makes a cluster of them.
     pub(crate) fn create_cluster(&mut self, cell: TestCell, shards: u32) -> Result<()> {
-        let release = self.operator_release();
         let stores = cell.first_stores();
-        stores.iter().try_for_each(|host| self.add(*host, release))?;
+        stores.iter().try_for_each(|host| self.add(*host))?;
         let processes = stores.iter().filter_map(|host| self.servers[host].process.as_ref());
         let init = cluster_init_args(&processes.collect::<Vec<_>>(), shards).join(" ");
         let started = Instant::now();
-        while let Err(error) = self.run(release, &init) {
+        while let Err(error) = self.run(&init) {
             stores.iter().try_for_each(|host| self.ensure_running(*host))?;
             if stores.iter().all(|host| self.is_ready(*host)) {
                 break;
@@ -196,15 +171,6 @@ impl ServerSet {
         self.servers.get(&host).map_or(0, |server| server.node_id)
     }
 
-    pub(crate) fn release(&self, host: TestHost) -> ServerRelease {
-        self.servers.get(&host).map_or(ServerRelease::New, |server| server.release)
-    }
-
-    /// Chooses the binary for the next start.
-    pub(crate) fn set_release(&mut self, host: TestHost, release: ServerRelease) {
-        self.servers.entry(host).and_modify(|server| server.release = release);
-    }
-
     fn arguments(&self, host: TestHost) -> String {
         // Chat processes and gateways have to learn the last address from the cluster.
         let [stores @ .., _] = TestHost::STORES.map(TestHost::address);
@@ -217,9 +183,6 @@ impl ServerSet {
                 let node_id = self.node_id(host);
                 let data = StoreDisk(host).data_dir();
                 format!("store --node-id {node_id} --data {data}")
-            }
-            TestHost::Chat(_) if self.release(host) == ServerRelease::Old => {
-                format!("chat --name {host} --store {stores}")
             }
             TestHost::Chat(_) => {
                 let url = format!("http://{}/", TestHost::webhook_address());
@@ -247,16 +210,18 @@ impl ServerSet {
     /// Like [`Self::start`], with further flags for this start only.
     pub(crate) fn start_with_flags(&mut self, host: TestHost, flags: &[&str]) -> Result<()> {
         let redis = host.is_store().then(|| ("SWITCHBOARD_LISTEN_RESP", host.redis_address()));
+        let settings: &[_] = if host.is_store() { &STORE_SETTINGS } else { &[] };
         let process = self
-            .binary(self.release(host))
+            .binary()
             .with_wrapper(host.command_prefix().split_whitespace())
             .with_wrapper(self.clocks.variables(host))
-            .with_variables(STORE_SETTINGS.into_iter().filter(|_| host.is_store()))
+            .with_variables(settings.iter().copied())
             .with_variables(redis)
             .with_errors(ErrorOutput::File(self.logs.path(host)))
             .start(self.arguments(host).split_whitespace().chain(flags.iter().copied()))?;
         let server = self.servers.get_mut(&host).with_context(|| format!("{host} is unused"))?;
-        (server.process, server.is_ready) = (Some(process), false);
+        server.process = Some(process);
+        server.is_ready = false;
         Ok(())
     }
 
@@ -315,8 +280,7 @@ impl ServerSet {
     }
 
     fn explain_exit(&self, host: TestHost, what: &str, status: ExitStatus) -> RecoveryFailure {
-        let release = self.release(host);
         let log = self.logs.last_lines(host);
-        RecoveryFailure(format!("{host} {what} ({status}, {release:?} binary):\n{log}"))
+        RecoveryFailure(format!("{host} {what} ({status}):\n{log}"))
     }
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, anyhow, ensure};
 use switchboard_harness::{ErrorOutput, TestBinary, TestProcess, store_addresses};
 
-use super::{RecoveryFailure, ServerRelease, ServerSet, StoreDisk, TestHost};
+use super::{RecoveryFailure, ServerSet, StoreDisk, TestHost};
 use crate::limits::SIDE_SHARDS;
 
 /// All side clusters share this disk.
@@ -32,7 +32,7 @@ impl SideCluster {
         size: usize,
         clock: Option<&str>,
     ) -> Result<Self> {
-        let mut binary = servers.binary(ServerRelease::New);
+        let mut binary = servers.binary();
         binary = binary.with_variables([("SWITCHBOARD_SEGMENT_BYTES", "4194304")]);
         if let Some(clock) = clock {
             binary = binary.with_wrapper(["env"]).with_wrapper(servers.clocks.variables_of(clock));

@@ -98,7 +98,8 @@ impl AppendHistory {
     pub fn check(&self, string: &[u8]) -> Result<(), String> {
         let mut places = BTreeMap::new();
         for (number, id) in string.chunks(ID_BYTES).enumerate() {
-            let id = u64::try_from(super::decode_number(id)).ok().filter(|_| id.len() == ID_BYTES);
+            let is_whole = id.len() == ID_BYTES;
+            let id = if is_whole { u64::try_from(super::decode_number(id)).ok() } else { None };
             let id = id.filter(|id| self.calls.iter().any(|call| call.span.id == *id));
             let id = id.ok_or(format!("has a part of an id at place {number}"))?;
             if places.insert(id, number * ID_BYTES).is_some() {
@@ -121,7 +122,10 @@ impl AppendHistory {
             });
         }
         // A call with an unknown outcome may take effect after it has ended.
-        for (earlier, _, left) in spans.iter().filter(|it| it.0.outcome != AppendOutcome::Unknown) {
+        for (earlier, _, left) in &spans {
+            if earlier.outcome == AppendOutcome::Unknown {
+                continue;
+            }
             if let Some((later, ..)) = spans
                 .iter()
                 .find(|(later, found, _)| earlier.span.precedes(later.span) && found < left)

@@ -127,7 +127,7 @@ impl ValueHistoryClient<'_> {
             let is_dropped =
                 call != ValueCall::Get && self.random.random_bool(DROPPED_ANSWER_SHARE);
             let answer = timeout(ATTEMPT_TIMEOUT, self.attempt(node, started)).await;
-            if let Some(answer) = answer.ok().flatten().filter(|_| !is_dropped) {
+            if !is_dropped && let Ok(Some(answer)) = answer {
                 self.round.history.lock().finish(started, answer.clone(), unix_ms());
                 return answer;
             }
@@ -162,7 +162,8 @@ impl ValueHistoryClient<'_> {
             ValueEdit::Touch => ValueWrite::new(Operation::Touch, key),
             ValueEdit::Delete => ValueWrite::new(Operation::Delete, key),
         };
-        (write.if_version, write.expiry) = (if_version, expires_at_ms.map(Expiry::ExpiresAtMs));
+        write.if_version = if_version;
+        write.expiry = expires_at_ms.map(Expiry::ExpiresAtMs);
         write.request_id = self.request_id.clone().into();
         write.request_sequence = started.event;
         send_write(node, write).await

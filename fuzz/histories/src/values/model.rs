@@ -29,9 +29,13 @@ impl ModelStep for ValueStep {
 
     /// An answer that fits both with and without the value leads to the same state in both cases.
     fn apply(&self, model: &KeyModel) -> Option<KeyModel> {
-        let live = model.value.filter(|it| self.may_be_live(it)).and_then(|_| self.execute(*model));
-        let may_be_missing = model.value.is_none_or(|it| self.may_be_expired(&it));
-        live.or_else(|| self.execute(KeyModel { value: None, ..*model }).filter(|_| may_be_missing))
+        if model.value.is_some_and(|value| self.may_be_live(&value))
+            && let Some(next) = self.execute(*model)
+        {
+            return Some(next);
+        }
+        let may_be_missing = model.value.is_none_or(|value| self.may_be_expired(&value));
+        if may_be_missing { self.execute(KeyModel { value: None, ..*model }) } else { None }
     }
 }
 

@@ -162,7 +162,13 @@ mod tests {
     /// Counts the reports in twice the timeout.
     fn count_reports(timer: &mut SendTimer, is_service_due: bool, is_connected: bool) -> usize {
         let ticks = 2 * SEND_TIMEOUT.as_millis() / SEND_TICK.as_millis();
-        (0..ticks).filter(|_| timer.tick(is_service_due, is_connected)).count()
+        let mut reports = 0;
+        for _ in 0..ticks {
+            if timer.tick(is_service_due, is_connected) {
+                reports += 1;
+            }
+        }
+        reports
     }
 
     #[test]

@@ -84,7 +84,7 @@ impl ConnectionEvents {
                 "disconnected" => true,
                 _ => continue,
             };
-            // The gateways of an old release report events without an epoch.
+            // An event without a user and an epoch names no session.
             let Some((user, epoch)) = event.user.zip(event.epoch) else { continue };
             let events = self.events.entry((user, event.device)).or_default();
             events.insert(SessionEvent { epoch: epoch.parse()?, is_end, at_ms: event.at_ms });
@@ -92,7 +92,7 @@ impl ConnectionEvents {
         Ok(())
     }
 
-    /// Forgets all events. The old release of an upgrade does not report all of them.
+    /// Forgets all events.
     pub(super) fn clear(&mut self) {
         self.events.clear();
     }

@@ -231,9 +231,12 @@ impl SideAccidentRun<'_, '_> {
     /// that has left its cell, and a restore of its backup must not repeat the lost versions.
     fn return_only_node_to_old_disk(&mut self) -> Result<()> {
         let earlier = self.system.keys.clone();
-        self.put_old_disk_back(|run| match run.system.has_cells() {
-            true => run.system.move_shard(run.shard, run.next_cluster()),
-            false => Ok(()),
+        self.put_old_disk_back(|run| {
+            if run.system.has_cells() {
+                run.system.move_shard(run.shard, run.next_cluster())
+            } else {
+                Ok(())
+            }
         })?;
         self.cluster().respawn()?;
         self.cluster().wait_ready()?;
