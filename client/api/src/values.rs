@@ -72,7 +72,8 @@ impl ValueWrite {
             let pair = if pairs > 1 { crate::shard_of(write.routing_key(), pairs) } else { 0 };
             let index = *counts.entry(pair).and_modify(|count| *count += 1).or_insert(0);
             ids.put_u128(first_id.wrapping_add(index));
-            (write.request_id, write.request_sequence) = (ids.split().freeze(), sequence);
+            write.request_id = ids.split().freeze();
+            write.request_sequence = sequence;
         }
     }
 }

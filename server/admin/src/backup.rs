@@ -175,8 +175,8 @@ impl Backups {
     fn all_groups(&self) -> Vec<GroupId> {
         self.replicas.read_meta(|meta| {
             meta.shard_groups()
-                .filter(|it| meta.serves(it.0))
-                .map(|it| it.1)
+                .filter(|(range, _)| meta.serves(*range))
+                .map(|(_, group)| group)
                 .chain([META_GROUP])
                 .collect()
         })

@@ -125,8 +125,9 @@ async fn collect_groups(
     let mut failed_nodes = BTreeSet::new();
     let mut last_error = String::new();
     while !backup.missing.is_empty() {
-        let source = sources.next(&backup.missing, &failed_nodes);
-        let Some(source) = source.filter(|_| failed_nodes.len() < BACKUP_FAILED_NODES_MAX) else {
+        let may_try = failed_nodes.len() < BACKUP_FAILED_NODES_MAX;
+        let source = if may_try { sources.next(&backup.missing, &failed_nodes) } else { None };
+        let Some(source) = source else {
             let groups: Vec<String> = backup.missing.iter().copied().map(format_group).collect();
             return Err(format!("no node delivers {} ({last_error})", groups.join(", ")));
         };

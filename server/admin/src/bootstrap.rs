@@ -92,7 +92,9 @@ impl Bootstrap {
                 // Another node had begun to create this cluster and invited this node. If this node
                 // continued, it would bootstrap a second meta group.
                 let voters = self.replicas.meta().status().voters;
-                if let Some(other) = invited.filter(|_| voters.is_empty()) {
+                if let Some(other) = invited
+                    && voters.is_empty()
+                {
                     return Err(errors::bootstrapped_elsewhere(other));
                 }
                 Membership::clone(&membership)
@@ -176,7 +178,7 @@ impl Bootstrap {
             };
             let member = identified_member(*node_id, address, &response)?;
             if response.is_claimed {
-                let claim = self.peers.address_claim().filter(|_| is_own);
+                let claim = if is_own { self.peers.address_claim() } else { None };
                 return Err(errors::address_claimed(*node_id, claim.map(|it| it.explain(own_id))));
             }
             if !is_own {

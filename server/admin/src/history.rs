@@ -128,6 +128,7 @@ impl HistoryKeeper {
         let mut contacts = self.contacts.lock();
         contacts.retain(|id, _| peers.iter().any(|peer| peer.node_id == *id));
         let mut events = Vec::new();
+        // Of the nodes that reach each other, only the one with the lowest id records these events.
         let mut is_spokesman = true;
         for (NodeInfo { node_id, address, .. }, has_answered) in peers.iter().zip(answers) {
             let contact = contacts.entry(*node_id).or_default();
@@ -152,8 +153,10 @@ impl HistoryKeeper {
             }
         }
         drop(contacts);
-        for event in events.into_iter().filter(|_| is_spokesman) {
-            self.history.record(event);
+        if is_spokesman {
+            for event in events {
+                self.history.record(event);
+            }
         }
     }
 

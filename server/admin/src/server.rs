@@ -120,10 +120,12 @@ async fn launch(
         grpc,
         pipe_connector,
     };
-    match founding_wait.filter(|_| open_node::is_new(server.store.replicas.raft())) {
-        Some(wait) => found_unless_claimed(server, &config, wait).await,
-        None => Ok(server),
+    if let Some(wait) = founding_wait
+        && open_node::is_new(server.store.replicas.raft())
+    {
+        return found_unless_claimed(server, &config, wait).await;
     }
+    Ok(server)
 }
 
 /// Creates a one-node cluster, unless a cluster calls within `wait`. The node then waits to be added.

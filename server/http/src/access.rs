@@ -34,13 +34,15 @@ pub(crate) async fn describe(api: Arc<HttpApi>, request: ApiRequest) -> ApiResul
         Some((name, debt_ns.div_ceil(BUDGET_REFILL_NS / 100).into()))
     });
     let entries = page.entries.iter().filter(|it| it.blocked() || it.allowed() || it.forbidden());
+    let next_cursor =
+        if page.more { page.entries.last().map(|last| hex(&last.user)) } else { None };
     Ok(json!({
         "policy": page.policy().as_str_name().to_lowercase(),
         "default_policy": page.default_policy().as_str_name().to_lowercase(),
         "budget_factor": page.budget_factor,
         "budgets_used_percent": budgets.collect::<Map<_, _>>(),
         "entries": entries.map(entry_json).collect::<Vec<_>>(),
-        "next_cursor": page.entries.last().filter(|_| page.more).map(|last| hex(&last.user)),
+        "next_cursor": next_cursor,
     }))
 }
 

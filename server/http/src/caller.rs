@@ -200,8 +200,13 @@ mod tests {
         let now = Instant::now();
         for second in 0..3 {
             let now = now + second * SECOND;
-            let refused = (0..2 * WRONG_KEYS_PER_S).filter(|_| keys.exceeds_limit(now)).count();
-            assert_eq!(refused, WRONG_KEYS_PER_S as usize);
+            let mut refused = 0;
+            for _ in 0..2 * WRONG_KEYS_PER_S {
+                if keys.exceeds_limit(now) {
+                    refused += 1;
+                }
+            }
+            assert_eq!(refused, WRONG_KEYS_PER_S);
         }
     }
 }

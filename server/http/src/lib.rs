@@ -184,7 +184,9 @@ impl RequestGuard {
             request.parameters([])?;
         }
         request.refuse_unused_body(&route.method)?;
-        if let Some(reason) = self.health.explain_outage().filter(|_| route.needs_service) {
+        if route.needs_service
+            && let Some(reason) = self.health.explain_outage()
+        {
             return Err(out_of_service(&reason, Some(RETRY_AFTER)).into());
         }
         let answer = answer_within_budget(route, request, account);

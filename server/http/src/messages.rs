@@ -78,7 +78,9 @@ pub(crate) async fn send(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
     );
     let is_online = located.iter().any(|user| !user.sessions.is_empty());
     let is_duplicate = status? == ItemStatus::Duplicate;
-    if let Some(uuid) = uuid.filter(|_| is_duplicate && earlier == Some(EarlierRecipient::Unknown))
+    if let Some(uuid) = uuid
+        && is_duplicate
+        && earlier == Some(EarlierRecipient::Unknown)
     {
         // The UUID was used through another node, or before a restart.
         api.uuid_recipients.forget(uuid);

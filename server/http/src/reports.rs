@@ -51,8 +51,11 @@ pub(crate) async fn list(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
         has_more = page.more || reports.len() > REPORTS_PAGE_MAX;
     }
     reports.truncate(REPORTS_PAGE_MAX);
-    let next_cursor =
-        reports.last().filter(|_| has_more).map(|it| hex(&it.id) + &hex(&it.reporter));
+    let next_cursor = if has_more {
+        reports.last().map(|last| hex(&last.id) + &hex(&last.reporter))
+    } else {
+        None
+    };
     let reports: Vec<_> = reports.into_iter().map(report_json).collect();
     Ok(json!({ "reports": reports, "next_cursor": next_cursor }))
 }

@@ -91,7 +91,10 @@ impl ApiRequest {
         let mut values = [const { None }; N];
         for parameter in self.query.split('&').filter(|it| !it.is_empty()) {
             let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
-            let slot = names.iter().zip(&mut values).find(|it| *it.0 == name && it.1.is_none());
+            let slot = names
+                .iter()
+                .zip(&mut values)
+                .find(|(known, value)| **known == name && value.is_none());
             let (_, slot) = slot.ok_or_else(|| ProblemDetails::unknown_parameter(name, "query"))?;
             *slot = Some(percent_decode_str(&value.replace('+', " ")).collect());
         }

@@ -171,9 +171,12 @@ fn value_json(key: &[u8], value: &ValueView) -> Value {
     if kind != ValueKind::String {
         object["kind"] = kind.as_str_name().to_lowercase().into();
     }
-    match str::from_utf8(&value.data).ok().filter(|_| kind == ValueKind::String) {
-        Some(text) => object["text"] = text.into(),
-        None => object["data_base64"] = STANDARD.encode(&value.data).into(),
+    if kind == ValueKind::String
+        && let Ok(text) = str::from_utf8(&value.data)
+    {
+        object["text"] = text.into();
+    } else {
+        object["data_base64"] = STANDARD.encode(&value.data).into();
     }
     object["version"] = value.version.to_string().into();
     object["expires_at_ms"] = value.expires_at_ms.into();

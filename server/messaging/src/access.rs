@@ -148,14 +148,18 @@ fn build_change(
     validate::access_change(&item).map_err(|fault| fault.status())?;
     let mut change = AccessChange::default();
     for entry in &item.entries {
+        let muted = if keeps_mutes && item.is_from_device { entry.muted } else { None };
         let marks = [
             (AccessMark::Blocked, entry.blocked),
             (AccessMark::Allowed, entry.allowed),
             (AccessMark::Forbidden, entry.forbidden),
-            (AccessMark::Muted, entry.muted.filter(|_| keeps_mutes && item.is_from_device)),
+            (AccessMark::Muted, muted),
         ];
-        let with_user = |(mark, is_set): (_, Option<_>)| Some((entry.user.clone(), mark, is_set?));
-        change.marks.extend(marks.into_iter().filter_map(with_user));
+        for (mark, is_set) in marks {
+            if let Some(is_set) = is_set {
+                change.marks.push((entry.user.clone(), mark, is_set));
+            }
+        }
     }
     change.policy = item.policy.map(|_| match item.policy() {
         v1::AccessPolicy::ClusterDefault => AccessPolicy::Unset,

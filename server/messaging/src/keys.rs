@@ -62,7 +62,9 @@ impl KeyDirectory {
             let command = PublishKeys { device, one_time_keys, keys: keys.encode_to_vec().into() };
             status = propose_for_status(&self.replicas, Command::PublishKeys(command)).await?;
         }
-        if let Some(list) = request.device_list.filter(|_| status == ItemStatus::Ok) {
+        if status == ItemStatus::Ok
+            && let Some(list) = request.device_list
+        {
             let change = ListRequest::Publish { forbids_reset: request.forbids_reset };
             status = self.replace_device_list(user.clone(), list, change).await?;
         }

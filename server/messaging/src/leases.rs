@@ -170,7 +170,7 @@ impl Leases {
                 gateways.iter().map(|g| (g.gateway_id, g.incarnation)).collect();
             if sent.as_ref() != Some(&incarnations) {
                 let mut ended_ids = Vec::new();
-                if let Some(sent) = sent.filter(|_| is_change) {
+                if is_change && let Some(sent) = sent {
                     gateways.retain(|it| sent.get(&it.gateway_id) != Some(&it.incarnation));
                     ended_ids.extend(sent.into_keys().filter(|id| !incarnations.contains_key(id)));
                 }

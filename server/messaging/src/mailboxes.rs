@@ -146,7 +146,10 @@ impl Mailboxes {
         let mut last_seen_ms = 0;
         if item.with_push_token {
             let session = shard.session(&device.user, device.device);
-            (epoch, log_index) = session.as_ref().map_or((0, 0), |it| (it.epoch, applied));
+            if let Some(session) = &session {
+                epoch = session.epoch;
+                log_index = applied;
+            }
             connected =
                 session.is_some_and(|s| !self.replicas.has_ended(s.gateway_id, s.incarnation));
             // The conversion loses nothing, because claims refuse tokens that are not UTF-8.

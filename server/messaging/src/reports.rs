@@ -28,9 +28,12 @@ pub(crate) async fn submit_report(
     }
     let keeps_files = replicas.active_format() >= FORMAT_FILE_PACKS;
     for message in &mut report.messages {
-        // With the seed, a reader of the report could decrypt the envelope.
-        let file = message.file.take().filter(|_| keeps_files);
-        message.file = file.map(|it| v1::ReportedFile { seed: <_>::default(), ..it });
+        if !keeps_files {
+            message.file = None;
+        } else if let Some(file) = &mut message.file {
+            // With the seed, a reader of the report could decrypt the envelope.
+            file.seed = Default::default();
+        }
     }
     let add = AccessCommand::AddReport(id, report.encode_to_vec().into());
     let status = propose_for_status(replicas, Command::Access(report.reporter, add)).await?;
@@ -82,9 +85,8 @@ pub(crate) async fn remove_report(
 }
 
 fn is_proven(report: &Report, message: &ReportedMessage, secret: &[u8]) -> bool {
-    let (Some(content), Ok(key)) = (&message.content, message.franking_key[..].try_into()) else {
-        return false;
-    };
+    let Some(content) = &message.content else { return false };
+    let Ok(key) = message.franking_key[..].try_into() else { return false };
     let delivery = FrankedDelivery {
         commitment: &commit(key, content),
         sender: &report.reported_user,

@@ -388,7 +388,7 @@ fn describe_commands(plan: &mut CommandPlan, mut arguments: &[Bytes]) -> RespRes
         ("info", _) => Err(RespError::argument_count("command|info")),
         ("count", []) => plan.reply(&RespReply::Integer(COMMANDS.len() as i64)),
         ("list", []) => plan.reply_later(|| {
-            RespReply::Array(COMMANDS.iter().map(|it| RespReply::text(it.0)).collect())
+            RespReply::Array(COMMANDS.iter().map(|(name, ..)| RespReply::text(name)).collect())
         }),
         ("docs", names) if names.len() <= ITEMS_PER_BATCH_MAX => {
             let names = names.to_vec();

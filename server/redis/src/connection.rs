@@ -345,7 +345,8 @@ impl RespConnection {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 written => self.session.server().totals.output_bytes.add(written),
             }
-            (self.has_progressed, self.backlog_timeout) = (true, None);
+            self.has_progressed = true;
+            self.backlog_timeout = None;
         }
         free_if_large(replies);
         Pin::new(&mut self.socket).poll_flush(context)

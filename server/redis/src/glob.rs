@@ -9,7 +9,8 @@ pub(crate) fn matches(mut pattern: &[u8], mut key: &[u8]) -> bool {
     let mut last_star = None;
     loop {
         if let [b'*', rest @ ..] = pattern {
-            (pattern, last_star) = (rest, Some((rest, key)));
+            pattern = rest;
+            last_star = Some((rest, key));
             continue;
         }
         let Some((byte, rest_of_key)) = key.split_first() else { return pattern.is_empty() };

@@ -86,7 +86,8 @@ impl RespParser {
                 let invalid = RespSyntaxError("invalid multibulk length");
                 let Some((count, head_len)) = peek_length(input, invalid)? else { return Ok(None) };
                 input.advance(head_len);
-                (self.missing, self.bytes) = (count.max(0) as usize, 0);
+                self.missing = count.max(0) as usize;
+                self.bytes = 0;
                 self.is_too_large = self.missing > RESP_ARGUMENTS_MAX;
                 continue;
             }
@@ -224,8 +225,15 @@ fn take_quoted_byte(line: &mut &[u8], quote: u8) -> Option<u8> {
             ((digit(high)? << 4 | digit(low)?) as u8, rest)
         }
         (b'"', [b'\\', letter, rest @ ..]) | (_, [b'\\', letter @ b'\'', rest @ ..]) => {
-            let control = b"nrtba".iter().zip(b"\n\r\t\x08\x07").find(|it| it.0 == letter);
-            (*control.map_or(letter, |it| it.1), rest)
+            let byte = match *letter {
+                b'n' => b'\n',
+                b'r' => b'\r',
+                b't' => b'\t',
+                b'b' => 0x08,
+                b'a' => 0x07,
+                other => other,
+            };
+            (byte, rest)
         }
         (_, [byte, rest @ ..]) => (*byte, rest),
         (_, []) => return None,

@@ -199,9 +199,10 @@ impl<'a> ReplyWriter<'a> {
 
     /// A line break from a client's word or from a script would begin another reply.
     fn put_text(&mut self, marker: u8, text: &str) {
-        match text.contains(char::is_control) {
-            true => self.put_line(marker, &text.replace(char::is_control, " ")),
-            false => self.put_line(marker, text),
+        if text.contains(char::is_control) {
+            self.put_line(marker, &text.replace(char::is_control, " "));
+        } else {
+            self.put_line(marker, text);
         }
     }
 

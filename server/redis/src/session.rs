@@ -263,7 +263,9 @@ impl RespSession {
 
     /// Makes the connection like a new one.
     pub(crate) fn reset(&mut self) -> RespResult<()> {
-        (self.transaction, self.subscriber, self.api_key) = (None, None, None);
+        self.transaction = None;
+        self.subscriber = None;
+        self.api_key = None;
         self.watched = None;
         self.has_password = false;
         self.set_database(0);

@@ -105,7 +105,7 @@ impl ClusterOptions {
 
     /// The directory of `grow_from`, unless this node gets its data from a running cluster.
     pub(crate) fn growth_source(&self) -> Option<&Path> {
-        self.store_dir.as_deref().filter(|_| !self.is_joining)
+        if self.is_joining { None } else { self.store_dir.as_deref() }
     }
 
     /// The number of shards of a new cluster, a power of two. Default: 1.
@@ -227,7 +227,10 @@ impl ClusterOptions {
 /// No name is looked up. At a start, a container's name is often unknown or outdated, and many machines
 /// resolve their own name to loopback.
 fn find_socket(address: &str) -> Option<SocketAddr> {
-    let (host, port) = address.rsplit_once(':').filter(|_| is_host_port(address))?;
+    if !is_host_port(address) {
+        return None;
+    }
+    let (host, port) = address.rsplit_once(':')?;
     let ip = if host == "localhost" { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
     let is_name = !host.contains([':', '[', ' ']);
     address.parse().ok().or(is_name.then_some(SocketAddr::from((ip, port.parse().ok()?))))

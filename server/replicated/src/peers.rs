@@ -56,7 +56,10 @@ pub(crate) fn check_member(
     };
     let mut refusals: Vec<_> = list_answered(members).filter_map(|it| check(it).err()).collect();
     let is_hopeless = 2 * refusals.len() >= own.members.len();
-    refusals.pop().filter(|_| is_hopeless).map_or(Ok(()), Err)
+    if is_hopeless && let Some(refusal) = refusals.pop() {
+        return Err(refusal);
+    }
+    Ok(())
 }
 
 fn check_same_cluster(

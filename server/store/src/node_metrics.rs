@@ -147,8 +147,10 @@ fn report_state(replicas: &Replicas) {
     let leads = |group: &Group| group.is_leader() && !replicas.has_lost_majority(group);
     let shards = replicas.shard_table();
     // Shards without a replica here are reported too, because all their replicas may be down.
-    for (shard, replica) in
-        shards.iter().enumerate().filter(|it| replicas.other_cell_of(it.0 as u32).is_none())
+    for (shard, replica) in shards
+        .iter()
+        .enumerate()
+        .filter(|(shard, _)| replicas.other_cell_of(*shard as u32).is_none())
     {
         set_leader(shard.to_string(), replica.as_deref().is_some_and(leads));
         if let Some(replica) = replica

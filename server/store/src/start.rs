@@ -216,9 +216,13 @@ fn load_resp_identity(
     config: &StoreConfig,
     credentials: &Credentials,
 ) -> Result<Option<Arc<Identity>>, StoreStartError> {
-    let files = config.tls_resp_cert.as_ref().zip(config.tls_resp_key.as_ref());
-    let files = files.filter(|_| config.listen_resp.is_some());
-    Ok(files.map(|(cert, key)| Identity::load_beside(cert, key, credentials)).transpose()?)
+    if config.listen_resp.is_some()
+        && let Some(cert) = &config.tls_resp_cert
+        && let Some(key) = &config.tls_resp_key
+    {
+        return Ok(Some(Identity::load_beside(cert, key, credentials)?));
+    }
+    Ok(None)
 }
 
 fn open_resp(

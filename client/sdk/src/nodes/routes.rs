@@ -79,7 +79,8 @@ impl ShardRoutes {
             (0..shards as usize).map(|shard| shard % nodes.len().max(1)).collect();
         for info in &map.placement {
             let leader = index_by_id.iter().find(|(id, _)| *id == info.leader_node_id);
-            if let (Some(entry), Some((_, index))) = (leaders.get_mut(info.shard as usize), leader)
+            if let Some((_, index)) = leader
+                && let Some(entry) = leaders.get_mut(info.shard as usize)
             {
                 *entry = *index;
             }
@@ -164,7 +165,10 @@ impl ShardRoutes {
     /// Like [`Self::for_user`]. `None` unless this cell has such a shard.
     pub(crate) fn for_own_shard(&self, shard: u32) -> Option<&Arc<NodeClient>> {
         let is_own = self.owners.get(shard as usize).is_none_or(Option::is_none);
-        let leader = self.leaders.get(shard as usize).filter(|_| is_own)?;
+        if !is_own {
+            return None;
+        }
+        let leader = self.leaders.get(shard as usize)?;
         Some(self.first_available(*leader, 0))
     }
 

@@ -129,9 +129,10 @@ impl RegistrationTask {
                 }
             };
             if is_rejected || began.elapsed() >= REGISTER_QUIET_MAX {
-                let advice = match is_rejected {
-                    true => "Correct the certificate or the settings of this process",
-                    false => "Start the store, or correct the setting `store`",
+                let advice = if is_rejected {
+                    "Correct the certificate or the settings of this process"
+                } else {
+                    "Start the store, or correct the setting `store`"
                 };
                 let alarm = format!(
                     "cannot register at the store: {} says: {failure}. {advice}",

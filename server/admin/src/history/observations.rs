@@ -133,12 +133,13 @@ struct KnownPlacement {
 impl KnownPlacement {
     fn read(meta: &MetaState) -> Self {
         let placement = meta.placement();
-        let nodes_of =
-            |shard| placement.replicas(shard).filter(|_| placement.move_of(shard).is_none());
-        Self {
-            replicas: (0..meta.shards()).map(|it| nodes_of(it).map(<[_]>::to_vec)).collect(),
-            returning: placement.returning().map(|(node, _)| node).collect(),
+        let mut replicas = Vec::new();
+        for shard in 0..meta.shards() {
+            let is_moving = placement.move_of(shard).is_some();
+            let nodes = if is_moving { None } else { placement.replicas(shard) };
+            replicas.push(nodes.map(<[_]>::to_vec));
         }
+        Self { replicas, returning: placement.returning().map(|(node, _)| node).collect() }
     }
 
     fn list_changes(&self, after: &Self) -> Vec<NewEvent> {

@@ -11,26 +11,34 @@ use crate::limits::{LOAD_SAMPLE_INTERVAL, LOAD_SAMPLES, LOOP_BUSY_SHARE};
 
 /// Raises and clears the alarm `split`. Does not return.
 pub(crate) async fn watch_shard_load(replicas: Arc<Replicas>, statuses: Arc<NodeStatuses>) {
-    let mut samples = VecDeque::new();
+    let mut samples: VecDeque<(Instant, Vec<Duration>)> = VecDeque::new();
     loop {
         let now = Instant::now();
         let times = event_loops::cpu_times().await;
-        let first = (samples.len() == LOAD_SAMPLES).then(|| samples.pop_front()).flatten();
-        let advice = first.and_then(|(at, before): (Instant, Vec<Duration>)| {
-            let share = |(after, before): (&Duration, Duration)| {
-                after.saturating_sub(before).div_duration_f64(now - at)
-            };
-            let busy: Vec<f64> = times.iter().zip(before).map(share).collect();
-            let groups = replicas.shard_replicas();
-            let led = groups.iter().filter(|it| it.is_leader()).map(|it| it.id() as usize);
-            let nodes = replicas.raft().known_nodes().len();
-            let shards = replicas.shard_count()?;
-            would_split_help(&busy, led, replicas.own_shards().len(), nodes).then_some(2 * shards)
-        });
-        statuses.set_split_advice(advice.filter(|_| replicas.active_split().is_none()));
+        let mut advice = None;
+        if samples.len() == LOAD_SAMPLES
+            && let Some((sampled_at, before)) = samples.pop_front()
+        {
+            let mut busy_shares = Vec::new();
+            for (after, before) in times.iter().zip(before) {
+                busy_shares.push(after.saturating_sub(before).div_duration_f64(now - sampled_at));
+            }
+            advice = advise_shard_count(&replicas, &busy_shares);
+        }
+        statuses.set_split_advice(advice);
         samples.push_back((now, times));
         sleep(LOAD_SAMPLE_INTERVAL).await;
     }
+}
+
+/// The number of shards to split into. `None` if a split would not help, or is running.
+fn advise_shard_count(replicas: &Replicas, busy_shares: &[f64]) -> Option<u32> {
+    let groups = replicas.shard_replicas();
+    let led = groups.iter().filter(|group| group.is_leader()).map(|group| group.id() as usize);
+    let nodes = replicas.raft().known_nodes().len();
+    let shards = replicas.shard_count()?;
+    let would_help = would_split_help(busy_shares, led, replicas.own_shards().len(), nodes);
+    if would_help && replicas.active_split().is_none() { Some(2 * shards) } else { None }
 }
 
 /// Whether the loop of a group that this node leads is busy, while other loops have no shard to

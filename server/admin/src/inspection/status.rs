@@ -128,8 +128,14 @@ impl NodeStatuses {
             let mut data_bytes = group.shard().live_bytes();
             let mut memory_bytes = estimate_memory(&group);
             if self.replicas.shares_replica(shard, &group) {
-                (values.values, values.memory_bytes, data_bytes, memory_bytes) = (0, 0, 0, 0);
-                (state.users, state.sessions, state.messages, state.message_bytes) = (0, 0, 0, 0);
+                values.values = 0;
+                values.memory_bytes = 0;
+                data_bytes = 0;
+                memory_bytes = 0;
+                state.users = 0;
+                state.sessions = 0;
+                state.messages = 0;
+                state.message_bytes = 0;
             }
             v1::ShardStatus {
                 shard,

@@ -31,18 +31,24 @@ pub(super) fn check_disk(node: &Node, is_single: bool) -> Result<(), StoreStartE
     let failed = |error: io::Error| StoreStartError::Serve {
         reason: format!("cannot read or remove {}: {error}", dir.join(CLAIMED_FILE).display()),
     };
-    match files.list(dir).map_err(failed)?.iter().any(|name| name == CLAIMED_FILE) {
-        true if is_single => Err(StoreStartError::SecondCluster { node_id, data: dir.clone() }),
-        true => files.remove(&dir.join(CLAIMED_FILE)).map_err(failed),
-        false => Ok(()),
+    let is_claimed = files.list(dir).map_err(failed)?.iter().any(|name| name == CLAIMED_FILE);
+    if !is_claimed {
+        return Ok(());
     }
+    if is_single {
+        return Err(StoreStartError::SecondCluster { node_id, data: dir.clone() });
+    }
+    files.remove(&dir.join(CLAIMED_FILE)).map_err(failed)
 }
 
 /// How long a new node listens before it founds a cluster; `None` if no cluster can know it.
 pub(super) fn founding_wait(config: &ServerOptions) -> Option<Duration> {
     // No cluster knows a port that the system has just chosen.
     let has_fixed_address = config.listen.port() != 0 || !config.raft.address.is_empty();
-    let wait = config.founding_wait.filter(|_| config.single && has_fixed_address)?;
+    if !config.single || !has_fixed_address {
+        return None;
+    }
+    let wait = config.founding_wait?;
     // A call to a machine that was down is repeated only after its timeout.
     let is_local = config.listen.ip().is_loopback();
     Some(if is_local { wait } else { wait + limits::PEER_CONNECT_TIMEOUT })

@@ -148,7 +148,7 @@ fn find_meta_leader(members: &[Node]) -> Option<NodeId> {
     let claims = statuses().filter(|it| it.meta_leader_node_id == it.node_id).map(|it| it.node_id);
     let voters = members.iter().filter(|member| member.meta_voter);
     let has_majority = is_majority(voters.map(|voter| voter.status.is_some()));
-    claims.max_by_key(count_followers).filter(|_| has_majority)
+    if has_majority { claims.max_by_key(count_followers) } else { None }
 }
 
 /// Whether more than half of the values are true.

@@ -90,9 +90,9 @@ impl Mailboxes {
 
 impl EnqueueInFlight {
     fn new(item: &Item, shards: &ReplicasByShard) -> Self {
-        let (Some(from), Some(to)) = (&item.from, &item.to) else {
-            return Self { franked: None, is_muted: false };
-        };
+        let incomplete = Self { franked: None, is_muted: false };
+        let Some(from) = &item.from else { return incomplete };
+        let Some(to) = &item.to else { return incomplete };
         let is_muted = item.kind() == v1::message::Kind::Content
             && find_shard(shards, &to.user).is_some_and(|it| it.is_muted(&to.user, &from.user));
         Self { franked: FrankedMessage::new(&from.user, &to.user, &item.body), is_muted }

@@ -130,7 +130,7 @@ pub(super) fn get_many(
     let fields = read(keyspace, kind, &arguments[0], names)?;
     // A name may be repeated, and its reply then shares the bytes.
     let found = Vec::from_iter(fields.iter().map(|(name, value)| (name, reply(Some(value)))));
-    let find = |name: &Bytes| found.binary_search_by_key(&&name[..], |it| it.0);
+    let find = |name: &Bytes| found.binary_search_by_key(&&name[..], |(field, _)| *field);
     let reply = |name| find(name).map_or_else(|_| reply(None), |at| found[at].1.clone());
     Ok(RespReply::Array(names.iter().map(reply).collect()))
 }

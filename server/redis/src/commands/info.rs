@@ -150,7 +150,8 @@ async fn describe_keyspace(store: &StoreNode) -> ValueResult<String> {
         let mut expires = 0;
         let mut ttl_sum_ms = 0;
         for totals in shards.iter().filter_map(|shard| shard.namespaces.get(database)) {
-            (keys, expires) = (keys + totals.values, expires + totals.expiring);
+            keys += totals.values;
+            expires += totals.expiring;
             ttl_sum_ms += u128::from(totals.expiring) * u128::from(totals.mean_ttl_ms);
         }
         if keys > 0 {

@@ -169,7 +169,9 @@ pub(super) fn get_and_touch(
     let options = StringOptions::parse(options, false).ok_or(RespError::SYNTAX)?;
     let old = keyspace.string(key)?;
     // Redis reports an invalid time only if there is a value.
-    if let Some((unit, time)) = options.expiry.filter(|_| old.is_some()) {
+    if old.is_some()
+        && let Some((unit, time)) = options.expiry
+    {
         let expiry =
             unit.map_or(Ok(Expiry::Never), |unit| unit.parse_positive(keyspace, &time, "getex"))?;
         keyspace.change(key, ValueOperation::Touch, expiry)?;

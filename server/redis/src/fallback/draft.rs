@@ -162,8 +162,9 @@ impl KeyDraft {
     fn list_effects(&self, name: &ValueKey) -> Vec<WriteValue> {
         let expiry = self.new_expiry.unwrap_or(Expiry::Keep);
         let build = |operation| WriteValue::new(name.clone(), operation, expiry);
-        let (old, Some(new)) = (self.before.info(), self.after.info()) else {
-            return Vec::from_iter(self.before.info().map(|_| build(ValueOperation::Delete)));
+        let old = self.before.info();
+        let Some(new) = self.after.info() else {
+            return if old.is_some() { vec![build(ValueOperation::Delete)] } else { Vec::new() };
         };
         let touch = self.new_expiry.map(|_| build(ValueOperation::Touch));
         if !self.is_written {

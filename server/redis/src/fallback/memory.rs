@@ -139,7 +139,7 @@ impl KeyEstimate {
 
     fn growth(&self, key: &ValueKey, old: Option<&ValueView>) -> i64 {
         let old_bytes = old.map_or(0, |old| measure(key, old.kind, old.size as usize));
-        let kept = old.filter(|_| !self.drops_old);
+        let kept = if self.drops_old { None } else { old };
         let Some(kind) = kept.map(|it| it.kind).or(self.kind) else { return -old_bytes };
         let kept_len = kept.map_or(0, |it| self.measure_kept(it));
         let len = kept_len + self.string_bytes + self.fields.values().sum::<usize>();

@@ -126,7 +126,7 @@ fn current_line(lua: &Lua) -> Option<usize> {
     (1..=MAX_LIBRARY_FRAMES).find_map(|level| {
         lua.inspect_stack(level, |frame| {
             let is_script = frame.source().source.as_deref() == Some(SCRIPT_CHUNK);
-            frame.current_line().filter(|_| is_script)
+            if is_script { frame.current_line() } else { None }
         })?
     })
 }

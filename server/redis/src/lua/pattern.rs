@@ -37,7 +37,7 @@ impl<'a> Matcher<'a> {
     ) -> Self {
         let pattern = until_zero(pattern);
         let is_anchored = may_anchor && pattern.starts_with(b"^");
-        let pattern = &pattern[usize::from(is_anchored)..];
+        let pattern = if is_anchored { &pattern[1..] } else { pattern };
         Self { subject, pattern, is_anchored, budget, captures: Vec::new() }
     }
 
@@ -108,7 +108,8 @@ impl<'a> Matcher<'a> {
                 },
             };
             let Some(end) = end else { return Ok(None) };
-            (at, pattern) = (end, rest);
+            at = end;
+            pattern = rest;
         }
     }
 

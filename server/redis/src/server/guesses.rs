@@ -74,7 +74,7 @@ impl GuessHistory {
         if self.0.len() >= GUESSING_ADDRESSES_MAX {
             self.0.retain(|_, guesses| guesses.busy_until > now);
         }
-        key.filter(|_| self.0.len() < GUESSING_ADDRESSES_MAX)
+        if self.0.len() < GUESSING_ADDRESSES_MAX { key } else { None }
     }
 }
 

@@ -72,11 +72,10 @@ impl Refusals {
         }
         self.values.traffic().count_refusals(1);
         let cause = find_cause(error);
-        let made_up = || find_made_up_name(error).filter(|_| is_logged_in);
         let made_up = match (command, cause) {
-            (None, UNKNOWN_COMMAND) => made_up(),
-            (Some(command), UNKNOWN_SUBCOMMAND) => {
-                made_up().map(|name| format!("{command}|{name}"))
+            (None, UNKNOWN_COMMAND) if is_logged_in => find_made_up_name(error),
+            (Some(command), UNKNOWN_SUBCOMMAND) if is_logged_in => {
+                find_made_up_name(error).map(|name| format!("{command}|{name}"))
             }
             _ => None,
         };

@@ -130,7 +130,10 @@ impl StepBatch for RespBatch {
     }
 
     fn take_after_commit(&self, index: usize, reply: &mut BytesMut) -> Option<AfterCommit> {
-        let news = self.news.get().filter(|_| Notice::is_next(reply))?;
+        let news = self.news.get()?;
+        if !Notice::is_next(reply) {
+            return None;
+        }
         self.publisher.get_or_init(|| StepPublisher::new(news.clone())).take_from(index, reply)
     }
 

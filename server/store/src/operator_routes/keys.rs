@@ -135,7 +135,7 @@ fn insert_fields(object: &mut Map<String, Value>, kind: ValueKind, fields: &Fiel
     let mut is_complete = fields.len() <= SHOWN_FIELDS_MAX;
     let mut shown = Vec::new();
     for (name, data) in fields.iter().take(SHOWN_FIELDS_MAX) {
-        let score = SortedSet::decode_score(data).filter(|_| kind == ValueKind::SortedSet);
+        let score = if kind == ValueKind::SortedSet { SortedSet::decode_score(data) } else { None };
         let score = score.map(|score| score.to_string());
         let data = score.as_ref().map_or(data, |score| score.as_bytes());
         let mut field = Map::new();

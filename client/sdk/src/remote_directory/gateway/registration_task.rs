@@ -190,7 +190,9 @@ fn pass_on(gateway: &RemoteGateway, event: GatewayEvent) {
         SessionChange::Message { .. } => signal.is_none(),
         SessionChange::Replaced | SessionChange::Released => false,
     };
-    if let Some(signal) = signal.filter(|_| change == SessionChange::Replaced) {
+    if change == SessionChange::Replaced
+        && let Some(signal) = signal
+    {
         release_late_claim(gateway, &signal);
     }
     if needs_release {

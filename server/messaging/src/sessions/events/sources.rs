@@ -212,7 +212,8 @@ impl SessionEvents {
     /// Adds a shard's events to the event log, streaming them from a node that has a replica.
     /// Returns when the stream ends.
     async fn follow_remote_shard(&self, id: GroupId) -> Result<(), Status> {
-        let found = self.replicas.read_meta(|meta| meta.shard_groups().find(|it| it.1 == id));
+        let found =
+            self.replicas.read_meta(|meta| meta.shard_groups().find(|(_, group)| *group == id));
         let (shard, _) = found.ok_or_else(errors::not_initialized)?;
         let node = self
             .leaders

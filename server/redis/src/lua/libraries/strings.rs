@@ -119,7 +119,9 @@ fn replace(call: &NativeCall<'_>) -> Result<MultiValue> {
         && let Some(found) = matcher.find_next(offset)?
     {
         budget.append(&mut output, &subject[copied..found.start])?;
-        (count, copied, offset) = (count + 1, found.end, found.end.max(found.start + 1));
+        count += 1;
+        copied = found.end;
+        offset = found.end.max(found.start + 1);
         expand(call, &mut output, &template, &subject, found, matcher.captures())?;
     }
     budget.append(&mut output, &subject[copied..])?;

@@ -84,7 +84,8 @@ fn nesting_is_bounded() {
     let mut reply = run("local t = {} t[1] = t return t");
     let mut depth = 0;
     while let RespReply::Array(mut items) = reply {
-        (reply, depth) = (items.remove(0), depth + 1);
+        reply = items.remove(0);
+        depth += 1;
     }
     assert_eq!(depth, MAX_NESTING);
     assert_eq!(reply, RespReply::Error(RespError::fixed("ERR reached lua stack limit")));
