@@ -84,13 +84,6 @@ pub(crate) fn not_the_member(node: u64, address: &str) -> Status {
     status(Code::FailedPrecondition, "OTHER_DISK", message, None)
 }
 
-pub(crate) fn cannot_change_address(node: u64) -> Status {
-    let message = format!(
-        "node {node} runs a release that cannot be told new addresses: start it with this release"
-    );
-    status(Code::FailedPrecondition, "FORMAT_NOT_READ", message, None)
-}
-
 pub(crate) fn addresses_not_recorded(cause: &Status, unreachable: &[u64]) -> Status {
     let message = format!(
         "the new addresses are not recorded: {}. This needs a majority of the nodes; no answer \

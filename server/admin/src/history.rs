@@ -97,7 +97,7 @@ impl HistoryKeeper {
         members
     }
 
-    /// Returns false if the node does not answer, or is of a release without events.
+    /// Returns false if the node does not answer.
     async fn copy_events(&self, node: NodeId) -> bool {
         let after_revision = self.contacts.lock().entry(node).or_default().revision;
         let asked = self.peers.forward(node, v1::ListEventsRequest { after_revision });

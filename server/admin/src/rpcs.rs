@@ -12,12 +12,7 @@ use switchboard_service::grpc::{Caller, Rpc};
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use crate::{
-    admin::Admin,
-    history::{requests, to_audit_record},
-    limits::AUDIT_RECORDS_MAX,
-    placement::Placement,
-};
+use crate::{admin::Admin, history::requests, placement::Placement};
 
 rpc_table! {
     |admin: Admin, caller, request, waited|
@@ -228,7 +223,7 @@ rpc_table! {
         AdvanceMove => admin.move_steps.advance_move(request).await,
         ReadPoint => admin.read_points.query_applied_index(request).await,
         // Any node answers about itself.
-        Activity => Ok(report_activity(admin)),
+        Activity => Ok(admin.statuses.recent_activity()),
         Clock => Ok(v1::ClockResponse { unix_ms: admin.replicas.clock().unix_ms() }),
         DeepestMailboxes => admin.mailbox_search.find_deepest_mailboxes(request).await,
         HandOver => Ok(admin.placement.describe_hand_over(request)),
@@ -239,13 +234,6 @@ rpc_table! {
 /// Returns the rpcs, for the gRPC server of the node.
 pub(crate) fn admin_rpcs(admin: &Arc<Admin>) -> Vec<Rpc> {
     rpcs(admin)
-}
-
-/// The consoles of earlier releases learn the actions of operators from this answer.
-fn report_activity(admin: &Admin) -> v1::ActivityResponse {
-    let actions = admin.history.newest(Some(EventKind::Console), AUDIT_RECORDS_MAX);
-    let audit = actions.into_iter().map(to_audit_record).collect();
-    v1::ActivityResponse { audit, ..admin.statuses.recent_activity() }
 }
 
 /// Each result has the number under which its shard was named.

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use futures::future::join_all;
 use switchboard_api::v1::{self, peer_service_client::PeerServiceClient};
-use switchboard_engine::{FormatFeature, META_GROUP, NodeInfo, NodeState};
+use switchboard_engine::{META_GROUP, NodeInfo, NodeState};
 use switchboard_node::{HandshakeError, Membership, PROTOCOL, PeerNodes, Replicas};
 use switchboard_raft::NodeId;
 use switchboard_service::Shutdown;
@@ -137,10 +137,6 @@ impl Members {
             && membership.member(node_id).is_some_and(|it| it.disk_id == found.disk_id);
         if !is_member {
             return Err(errors::not_the_member(node_id, address));
-        }
-        // An earlier release would take the moved members for all members.
-        if !FormatFeature::DiskHistory.is_in(response.format_newest) {
-            return Err(errors::cannot_change_address(node_id));
         }
         Ok(found)
     }

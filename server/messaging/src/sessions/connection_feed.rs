@@ -35,7 +35,6 @@ use self::{queue::UnreportedEvents, webhooks::WebhookChats};
 use super::events::changes::events_of;
 use crate::{
     chats::ChatProcesses,
-    errors,
     limits::{
         CONNECTION_EVENTS_BACKLOG, CONNECTION_FEED_PAUSE, FOLLOWER_EVENT_AGE_MS_MAX,
         JOURNAL_READ_INTERVAL, LEADER_EVENT_AGE_MS_MAX,
@@ -165,14 +164,7 @@ impl ConnectionFeed {
         let (group, leader) = feed.replica.upgrade().map(|it| (it.id(), it.leader()))?;
         let leader = leader.filter(|leader| *leader != self.replicas.node_id())?;
         let answer = self.peers.forward(leader, ReportedEntriesRequest { group });
-        let progress = match timeout(CONNECTION_FEED_PAUSE, answer).await.ok()? {
-            Ok(progress) => progress,
-            // The leader runs release 0.5.0, whose gateways report their connections themselves.
-            Err(error) if errors::is_unknown_peer_call(&error) => {
-                ReportedEntriesResponse { follows_after: 0, reported_up_to: u64::MAX }
-            }
-            Err(_) => return None,
-        };
+        let Ok(Ok(progress)) = timeout(CONNECTION_FEED_PAUSE, answer).await else { return None };
         feed.events.lock().forget_reported(&progress);
         Some(progress.follows_after)
     }

@@ -34,7 +34,7 @@ pub(super) async fn describe(admin: Arc<Admin>, request: ApiRequest) -> ApiResul
     Ok(overview)
 }
 
-/// Returns `None` if the node does not answer, or runs a release that does not know the request.
+/// Returns `None` if the node does not answer.
 async fn poll_activity(admin: &Admin, member: &NodeInfo) -> Option<Value> {
     let answer_here = |_| ready(Ok(admin.statuses.recent_activity()));
     let answer = admin.forwarder.ask_node(member.node_id, v1::ActivityRequest {}, answer_here);

@@ -3,14 +3,12 @@
 use std::path::Path;
 
 use switchboard_api::v1;
-use switchboard_engine::{FORMAT_DISK_HISTORY, Formats};
 use switchboard_store::{Environment, StoreConfig, StoreStartError};
-use tonic::Code;
 
 use crate::{
     cells,
     cluster::{TestStores, fetch_message_ids, restart, send},
-    harness::{TestStore, address, assert_error, member_config, start_configured},
+    harness::{TestStore, address, member_config, start_configured},
     retries::{DEADLINE, retry_unavailable, wait_until},
 };
 
@@ -234,19 +232,6 @@ async fn a_node_with_a_new_disk_ignores_the_old_addresses_in_the_log() {
     replace_last_disk(&mut nodes).await;
     replace_last_disk(&mut nodes).await;
     assert_eq!(fetch_message_ids(&mut nodes.stores[2], "bob").await, [1]);
-    nodes.shutdown().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn nodes_of_an_older_release_are_not_told_new_addresses() {
-    let older = Formats { newest: FORMAT_DISK_HISTORY - 1, ..Formats::OF_THIS_BUILD };
-    let mut nodes = TestStores::start_with_formats([Formats::OF_THIS_BUILD, older, older]).await;
-    let port = address(&nodes.stores[1].server, "store-grpc").port();
-    let peers = vec![v1::NodeInfo { node_id: 2, address: format!("localhost:{port}") }];
-    let refused = nodes.stores[0].cluster.init_cluster(v1::InitClusterRequest { peers, shards: 0 });
-    assert_error(&refused.await.unwrap_err(), Code::FailedPrecondition, "FORMAT_NOT_READ", false);
-    let map = nodes.stores[0].cluster.shard_map(v1::ShardMapRequest {}).await.unwrap().into_inner();
-    assert!(map.nodes.iter().all(|node| !node.address.starts_with("localhost")), "{map:?}");
     nodes.shutdown().await;
 }
 
