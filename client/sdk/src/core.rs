@@ -1,7 +1,6 @@
 //! The state that all clones of a client share.
 
 mod calls;
-mod retries;
 mod shard_map;
 
 use std::{
@@ -21,10 +20,10 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-pub(crate) use self::{
-    calls::{AnyResponse, CallTarget, OutgoingCall, UnaryMethod},
-    retries::{RetryBudget, RetryPolicy},
+pub(crate) use self::calls::{
+    AnyResponse, CallTarget, OutgoingCall, RetryBudget, RetryPolicy, UnaryMethod,
 };
+use self::shard_map::ShardMapWatcher;
 use crate::{
     Alarms, ClientOptions, Error, Lane, PerLane, error,
     limits::{ATTEMPT_MIN, ATTEMPTS_PER_DEADLINE},
@@ -37,21 +36,18 @@ pub(crate) struct ClientCore {
     /// Cancelled when the runtime drops the tasks of the client, and with them its connections.
     runtime_end: CancellationToken,
     pub(crate) runtime: Handle,
-    /// What all clones of the client return as their directory, while it is in use. The lock is held to
+    /// The directory that all clones of the client share, while it is in use. The lock is held to
     /// start it.
     pub(crate) directory: Mutex<Option<Weak<dyn DirectoryBackend>>>,
     /// One task for each gateway of the directory. It ends when the gateway has deregistered.
     pub(crate) gateway_tasks: TaskTracker,
     pub(crate) retry_budgets: PerLane<RetryBudget>,
-    /// Saves a single cluster a load of `routes`.
+    /// A copy of `routes.has_other_cells()`, which is cheaper to read.
     pub(crate) has_other_cells: AtomicBool,
     pub(crate) alarms: Alarms,
     pub(crate) request_ids: RequestIdPool,
     /// The nodes whose addresses the client was given.
     seeds: Vec<Arc<NodeClient>>,
-    /// The seeds and the nodes of the shard map, by address, so that a new map keeps existing
-    /// connections. Only the task that watches the shard map locks it.
-    nodes: Mutex<HashMap<String, Arc<NodeClient>>>,
     routes: ArcSwap<ShardRoutes>,
     /// Notified when leaders may have changed. The client then requests a new shard map.
     refresh: Arc<Notify>,
@@ -93,16 +89,15 @@ impl ClientCore {
             has_other_cells: AtomicBool::new(false),
             alarms: Alarms::default(),
             request_ids: RequestIdPool::default(),
-            nodes: Mutex::new(nodes),
             routes: ArcSwap::from_pointee(ShardRoutes::without_shard_map(seeds.clone())),
             seeds,
             refresh,
             shard_map: watch::Sender::new(None),
         });
-        let watching = core.clone();
+        let mut watcher = ShardMapWatcher::new(core.clone(), nodes);
         let reports_runtime_end = core.runtime_end.clone().drop_guard();
         tokio::spawn(async move {
-            let _ = stop.run_until_cancelled(watching.keep_shard_map_current()).await;
+            let _ = stop.run_until_cancelled(watcher.run()).await;
             reports_runtime_end.disarm();
         });
         Ok(core)

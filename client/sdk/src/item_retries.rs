@@ -28,7 +28,7 @@ impl ItemRetries {
         Self { backoff, called_at, time_max: options.deadline, budget: None, shard_map: None }
     }
 
-    /// Goes on through any outage.
+    /// Retries for as long as an outage lasts.
     pub(crate) fn without_deadline(options: &ClientOptions) -> Self {
         let backoff = Backoff::new(options.backoff_base, options.backoff_max);
         Self { backoff, time_max: Duration::MAX, ..Self::until_deadline(options, Instant::now()) }

@@ -16,7 +16,7 @@
 //! acknowledged it.
 //!
 //! Invariants:
-//! - Every queue is bounded (`limits.rs`), and a call that finds it full fails with OVERLOADED.
+//! - Every queue is bounded, and a call that finds it full fails with OVERLOADED.
 //! - The items of one call for one shard are stored in their order.
 //! - Requests for different cells share no batch, connection, queue or retry budget ([`Lane`]).
 //! - A lease is counted from a time before its renewal was sent.
@@ -46,7 +46,7 @@ mod watch;
 
 pub use alarms::Alarms;
 pub use batch::LocatedView;
-pub use client::{Client, LocatedUsers, ValueWatch};
+pub use client::{Client, LocatedUsers};
 pub use error::Error;
 pub use lane::{Lane, PerLane};
 pub use options::ClientOptions;
@@ -58,7 +58,7 @@ pub use switchboard_engine::{
     MessageKind, UpdateExpiry, Value, ValueChange, ValueError, ValueEvent, directory,
 };
 pub use switchboard_transport::{Backoff, CertificateFileError, Credentials};
-pub use watch::SessionWatch;
+pub use watch::{SessionWatch, ValueWatch};
 
 /// Former name of [`LocatedUsers`].
 #[deprecated(note = "renamed to `LocatedUsers`")]

@@ -40,10 +40,13 @@ pub(crate) use self::{
 };
 use crate::{
     ClientOptions, Error, Lane,
-    limits::CLAIM_DELAY_USUAL_MAX,
     observed_health::ObservedHealth,
     queue::{DriverOptions, EnqueueCall, ItemQueue, LocateCall, StreamQueue, StreamedCall as _},
 };
+
+/// A claim that has waited longer before it is sent tells the store its age, so that it replaces no
+/// later login.
+const CLAIM_DELAY_USUAL_MAX: Duration = Duration::from_millis(500);
 
 /// HTTP/2 flow control window of a stream: a full page of messages fits.
 const STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;

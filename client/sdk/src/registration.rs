@@ -15,16 +15,18 @@
 //! - `fence_at` is earlier than the end of the lease at the store, however slow the network is,
 //!   because it is counted from a time before the renewal was sent.
 //! - If two processes have the same name, the process that was replaced registers under [another
-//!   name](process_name). So they do not end each other's incarnations again and again.
+//!   name](ProcessName). So they do not end each other's incarnations again and again.
 //! - A fenced incarnation is never used again, because its sessions may belong to connections that
 //!   were closed.
 
 mod lease_clock;
-mod process_name;
 mod task;
+
+use std::time::Duration;
 
 use futures::future::join_all;
 use switchboard_api::{
+    limits::NAME_BYTES_MAX,
     v1::{
         DeregisterRequest, RegisterRequest, ShardMapRequest, ShardMapResponse,
         methods::GatewayService, register_request::Kind,
@@ -43,9 +45,15 @@ use self::task::RegistrationTask;
 use crate::{
     Client, Error,
     core::{ClientCore, RetryPolicy},
-    limits::{DEREGISTER_MAX, SEED_CHECK_INTERVAL},
     nodes::NodeClient,
 };
+
+/// A deregistration delays the shutdown of the process, so it may take at most this long. If it
+/// fails, the lease expires later.
+const DEREGISTER_MAX: Duration = Duration::from_secs(3);
+/// Interval between checks of the configured store addresses. The first check comes one interval
+/// after the start.
+const SEED_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The load of the process. It is reported to the store with each renewal.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -241,5 +249,71 @@ async fn find_seed_fault(
         Ok(Err(_)) | Err(_) => {
             Some(format!("{address}, which does not answer and is not a node of the cluster"))
         }
+    }
+}
+
+/// The name under which a process registers. It changes after each conflict.
+///
+/// A registration ends the previous incarnation of its name. If two processes are configured with
+/// one name by mistake, each would end the other's incarnation again and again, and disconnect its
+/// devices. So the process that was replaced adds its address to its name.
+#[derive(Debug)]
+struct ProcessName {
+    configured: String,
+    address: String,
+    conflicts: u32,
+}
+
+impl ProcessName {
+    fn new(configured: &str, address: &str) -> Self {
+        Self { configured: configured.to_owned(), address: address.to_owned(), conflicts: 0 }
+    }
+
+    /// The name to register. A name that is too long is truncated at the front, because the suffix
+    /// makes it unique.
+    fn current(&self) -> String {
+        let name = match self.conflicts {
+            0 => return self.configured.clone(),
+            1 => format!("{}@{}", self.configured, self.address),
+            n => format!("{}@{}#{n}", self.configured, self.address),
+        };
+        let start = (name.len().saturating_sub(NAME_BYTES_MAX)..)
+            .find(|start| name.is_char_boundary(*start))
+            .unwrap_or_default();
+        name[start..].to_owned()
+    }
+
+    /// Records that the process at `other` has the current name too, and changes the name. Returns
+    /// the text of the alarm.
+    fn resolve_conflict(&mut self, other: &str) -> String {
+        let taken = self.current();
+        self.conflicts += 1;
+        format!(
+            "two processes have the name `{taken}`: this one, now registered as `{}`, and the one \
+             at {other}. Give each its own `name` and restart it",
+            self.current()
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_conflict_gives_another_valid_name() {
+        let mut name = ProcessName::new("gateway-1", "10.0.0.2:7415");
+        assert_eq!(name.current(), "gateway-1");
+        let alarm = name.resolve_conflict("10.0.0.1:7415");
+        assert!(alarm.contains("`gateway-1`") && alarm.contains("10.0.0.1:7415"), "{alarm}");
+        assert_eq!(name.current(), "gateway-1@10.0.0.2:7415");
+        name.resolve_conflict("10.0.0.1:7415");
+        assert_eq!(name.current(), "gateway-1@10.0.0.2:7415#2");
+
+        let mut long = ProcessName::new(&"é".repeat(32), "10.0.0.2:7415");
+        long.resolve_conflict("10.0.0.1:7415");
+        assert!(
+            long.current().len() <= NAME_BYTES_MAX && long.current().ends_with("é@10.0.0.2:7415")
+        );
     }
 }

@@ -4,14 +4,12 @@
 //! |---|---|
 //! | `connector` | makes single calls, and repeats them |
 //! | `conversations` | keeps the messages of one device to one user in order |
-//! | `devices` | lists and removes the devices of a user |
 //! | `gateway` | the lease and the events of a gateway; its claims and releases |
 //! | `look_ups` | finds the sessions of a user |
 //! | `presence` | the stream and the look-ups that all watches share |
 
 mod connector;
 mod conversations;
-mod devices;
 mod gateway;
 mod look_ups;
 mod presence;
@@ -23,7 +21,10 @@ use std::{
 
 use bytes::Bytes;
 use switchboard_api::v1::{
-    self, FetchRequest, ItemStatus, ack_request, change_access_request, enqueue_request,
+    self, DeviceRef, FetchRequest, ItemStatus, LocateRequest, Read, StatRequest, ack_request,
+    change_access_request, enqueue_request,
+    methods::{MailboxService, SessionService},
+    stat_request, unregister_request,
 };
 use switchboard_engine::{
     AccessPolicy, DeviceId, Directory, DirectoryError, Enqueue, Page,
@@ -36,7 +37,7 @@ use switchboard_engine::{
     },
     limits::{DIRECTORY_PAGE_BYTES, DIRECTORY_PAGE_MESSAGES},
 };
-use switchboard_wire::{decode_message, encode_device};
+use switchboard_wire::{decode_device, decode_message, encode_device};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::{
@@ -45,7 +46,7 @@ use self::{
     gateway::RemoteGateway,
     presence::RemotePresence,
 };
-use crate::{Client, error::check_answered};
+use crate::{Client, Error, core::RetryPolicy::WhenSlow, error::check_answered};
 
 impl Client {
     /// The session directory and the offline queue, with the calls that an embedded and a replicated
@@ -150,8 +151,14 @@ impl DirectoryBackend for RemoteDirectory {
         };
         Box::pin(async move {
             let result = self.conversations.send(conversation, item).await?;
-            let full = result.stored.iter().filter(|it| it.status() == ItemStatus::MailboxFull);
-            let full_mailboxes = full.filter_map(|it| u16::try_from(it.device).ok()).collect();
+            let mut full_mailboxes = Vec::new();
+            for stored in &result.stored {
+                if stored.status() == ItemStatus::MailboxFull
+                    && let Ok(device) = u16::try_from(stored.device)
+                {
+                    full_mailboxes.push(device);
+                }
+            }
             match result.status() {
                 ItemStatus::Ok => Ok(EnqueueResult::Stored { full_mailboxes }),
                 ItemStatus::Duplicate => Ok(EnqueueResult::Repeat),
@@ -230,13 +237,11 @@ impl DirectoryBackend for RemoteDirectory {
     }
 
     fn devices(self: Arc<Self>, user: Bytes) -> DirectoryFuture<'static, Vec<DeviceStatus>> {
-        Box::pin(
-            async move { self.store.repeat(|| devices::list(&self.store.client, &user)).await },
-        )
+        Box::pin(async move { self.store.repeat(|| list_devices(&self.store.client, &user)).await })
     }
 
     fn unregister(&self, device: DeviceId) -> DirectoryFuture<'_, ()> {
-        Box::pin(devices::unregister(&self.store, device))
+        Box::pin(unregister_device(&self.store, device))
     }
 
     fn erase(&self, user: Bytes) -> DirectoryFuture<'_, ()> {
@@ -271,5 +276,57 @@ impl DirectoryBackend for RemoteDirectory {
             muted: None,
         }];
         self.change_access(change_access_request::Item { user, entries, ..Default::default() })
+    }
+}
+
+/// Makes one attempt: finds the numbers of the devices, and then asks for their mailboxes.
+async fn list_devices(client: &Client, user: &Bytes) -> Result<Vec<DeviceStatus>, Error> {
+    let mut request = StatRequest { items: Vec::new(), asks_leader: true };
+    let mut devices = Vec::new();
+    for number in find_device_numbers(client, user).await? {
+        let device = Some(DeviceRef { user: user.clone(), device: number });
+        devices.push(decode_device(device.clone()));
+        request.items.push(stat_request::Item { device, with_push_token: true });
+    }
+    let response =
+        client.core().call_shard_leader(MailboxService::Stat, WhenSlow, request, user_of_stat);
+    let mut statuses = Vec::new();
+    for (device, stat) in devices.into_iter().zip(response.await?.results) {
+        check_answered(stat.status())?;
+        statuses.push(DeviceStatus::new(device, stat.connected, stat.last_seen_ms, stat.messages));
+    }
+    Ok(statuses)
+}
+
+fn user_of_stat(request: &StatRequest) -> &[u8] {
+    let device = request.items.first().and_then(|item| item.device.as_ref());
+    device.map_or(&[], |device| &device.user)
+}
+
+async fn find_device_numbers(client: &Client, user: &Bytes) -> Result<Vec<u32>, Error> {
+    let request =
+        LocateRequest { users: vec![user.clone()], read: Read::Lease.into(), packed: false };
+    let response =
+        client
+            .core()
+            .call_shard_leader(SessionService::Locate, WhenSlow, request, |it| &it.users[0]);
+    let located = take_only_result(response.await?.results)?;
+    check_answered(located.status())?;
+    Ok(located.devices)
+}
+
+async fn unregister_device(store: &StoreConnector, device: DeviceId) -> Result<(), DirectoryError> {
+    let item = unregister_request::Item { device: Some(encode_device(device)) };
+    let attempt = || async {
+        let results = store.client.unregister(vec![item.clone()]).await?;
+        check_answered(take_only_result(results)?.status())
+    };
+    match store.repeat(attempt).await? {
+        ItemStatus::Ok => Ok(()),
+        ItemStatus::Fenced => {
+            let message = "the device may have logged in again meanwhile".to_owned();
+            Err(DirectoryError::Unavailable { message })
+        }
+        status => Err(unexpected_status(status)),
     }
 }

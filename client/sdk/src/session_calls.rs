@@ -21,10 +21,18 @@ use crate::{
     batch::user_of,
     error::{self, check_answered},
     item_retries::ItemRetries,
-    limits::{CLAIM_SEARCHES_MAX, FETCHES_IN_FLIGHT_MAX, LATE_CLAIM_WAIT, QUEUE_ITEMS_MAX},
+    limits::QUEUE_ITEMS_MAX,
     nodes::QueuedClaim,
     queue::{BatchTicket, CallSize, ItemResults},
 };
+
+/// The session of an unanswered claim is searched for at once, and again after this time.
+const LATE_CLAIM_WAIT: Duration = Duration::from_secs(5);
+/// Maximum number of unanswered claims whose sessions are searched for. A session beyond this limit
+/// ends with the device's next login or message.
+const CLAIM_SEARCHES_MAX: usize = 16_384;
+/// Maximum number of fetches in flight, over all connections of a lane.
+const FETCHES_IN_FLIGHT_MAX: usize = 256;
 
 /// A gateway gives up the releases of its sessions.
 const RELEASE_GIVEN_UP: PlantedBug = PlantedBug("release-given-up");
@@ -103,7 +111,7 @@ impl SessionCalls {
         queues.releases.push_item((), session).map(drop)
     }
 
-    /// Releases a session, and goes on through any outage. Returns OK, or FENCED if the session had
+    /// Releases a session, and retries for as long as an outage lasts. Returns OK, or FENCED if the session had
     /// ended already.
     ///
     /// # Errors
@@ -214,7 +222,8 @@ impl PendingClaim {
         let size = CallSize::new(1, item.encoded_len());
         let is_repeat = std::mem::replace(&mut self.progress.lock().has_attempted, true);
         let queued = QueuedClaim { item, called_at: self.called_at, is_repeat };
-        let ticket = queues.claims.push((gateway_id, incarnation), size, |it| it.push(queued))?;
+        let ticket =
+            queues.claims.push((gateway_id, incarnation), size, |claims| claims.push(queued))?;
         let attempt = ClaimAttempt { user, connection, ticket: ticket.clone() };
         let earlier = self.progress.lock().unknown.replace(attempt);
 

@@ -87,16 +87,15 @@ impl RemoteBackend {
     }
 }
 
-impl ClientCore {
-    pub(crate) async fn scan_values(
-        &self,
-        request: v1::ScanValuesRequest,
-    ) -> Result<v1::ScanValuesResponse, Error> {
-        if user_of_scan(&request).is_empty() {
-            return self.call_any_node(ValueService::Scan, WhenSlow, request).await;
-        }
-        self.call_shard_leader(ValueService::Scan, WhenSlow, request, user_of_scan).await
+/// Reads a page of values. The values of one user are read at the leader of that user's shard.
+pub(crate) async fn scan_page(
+    core: &ClientCore,
+    request: v1::ScanValuesRequest,
+) -> Result<v1::ScanValuesResponse, Error> {
+    if user_of_scan(&request).is_empty() {
+        return core.call_any_node(ValueService::Scan, WhenSlow, request).await;
     }
+    core.call_shard_leader(ValueService::Scan, WhenSlow, request, user_of_scan).await
 }
 
 fn user_of_scan(request: &v1::ScanValuesRequest) -> &[u8] {
@@ -182,7 +181,7 @@ impl ValueBackend for RemoteBackend {
                 let limit = (max - values.len()).min(VALUE_PAGE_MAX) as u32;
                 let prefix = Some(wire::encode_key(&prefix));
                 let request = v1::ScanValuesRequest { prefix, after, limit, without_data: false };
-                let page = self.core.scan_values(request).await.map_err(refusal)?;
+                let page = scan_page(&self.core, request).await.map_err(refusal)?;
                 for stored in page.values {
                     let key = ValueKey::new(user, namespace, &stored.key)?;
                     values.push(wire::decode_value(&key, stored)?);

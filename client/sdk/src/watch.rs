@@ -1,11 +1,12 @@
-//! Watches that are kept open in the background: of sessions, and of gateway and chat processes.
+//! Watches that reconnect by themselves: of sessions, of gateway and chat processes, and of values.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use futures::TryStreamExt as _;
+use futures::{StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 use switchboard_api::v1::{
-    GatewayInfo, WatchGatewaysRequest, WatchRequest, WatchResponse, register_request::Kind,
+    GatewayInfo, ValueRef, WatchGatewaysRequest, WatchRequest, WatchResponse, WatchValuesRequest,
+    WatchValuesResponse, methods::ValueService, register_request::Kind,
     session_service_client::SessionServiceClient, watch_response::Change,
 };
 use switchboard_transport::open_stream;
@@ -21,9 +22,12 @@ use crate::{
     Error,
     core::ClientCore,
     error,
-    limits::WATCH_EVENTS_MAX,
     nodes::{NodeClient, WatchStream},
 };
+
+/// Maximum number of events that a session watch buffers for the caller. At this limit, the stream
+/// is not read.
+const WATCH_EVENTS_MAX: usize = 64;
 
 /// A stream of session changes. Dropping it ends the watch.
 ///
@@ -203,4 +207,42 @@ async fn watch_processes_at(
         sender.send_replace(Arc::new(live.values().cloned().collect()));
     }
     Ok(received)
+}
+
+/// A stream of changes. It begins with `STARTED`, and has that again wherever changes are missing.
+pub struct ValueWatch {
+    core: Arc<ClientCore>,
+    request: WatchValuesRequest,
+    stream: Option<WatchStream<WatchValuesResponse>>,
+}
+
+impl std::fmt::Debug for ValueWatch {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ValueWatch").finish_non_exhaustive()
+    }
+}
+
+impl ValueWatch {
+    pub(crate) fn new(core: Arc<ClientCore>, prefix: ValueRef) -> Self {
+        let request = WatchValuesRequest { prefix: Some(prefix), ..Default::default() };
+        Self { core, request, stream: None }
+    }
+
+    /// Waits for the next change.
+    ///
+    /// # Errors
+    /// If no node accepts the watch within the client's deadline. The next call tries again.
+    pub async fn next(&mut self) -> Result<WatchValuesResponse, Error> {
+        loop {
+            if let Some(stream) = &mut self.stream
+                && let Some(Ok(change)) = stream.next().await
+            {
+                return Ok(change);
+            }
+            self.stream = None;
+            let request = self.request.clone();
+            let opening = self.core.watch_at_any_node(ValueService::Watch, request);
+            self.stream = Some(opening.await?);
+        }
+    }
 }

@@ -1,7 +1,6 @@
 //! Processes authenticate each other with mutual TLS 1.3. On a trusted network, they can use plain
 //! text instead.
 
-mod key_pair;
 mod provider;
 mod tls_files;
 
@@ -23,8 +22,8 @@ use tokio::{io::BufReader, net::TcpStream};
 use tokio_rustls::client::TlsStream;
 use tonic::codegen::{Service, http::Uri};
 
-pub use self::key_pair::{CertificateFileError, read_key_pair};
 use self::tls_files::TlsFiles;
+pub use self::tls_files::{CertificateFileError, read_key_pair};
 pub use provider::prefer_fast_curves;
 
 /// The size of the read buffer of a TLS connection. Without the buffer, TLS reads 4 KiB at a time,

@@ -1,11 +1,29 @@
-//! Connections to other processes. Pings detect that the other process is gone.
+//! Connections to other processes, and to a server in the same process. Pings detect that the other
+//! process is gone.
 
-use std::time::Duration;
+use std::{
+    io,
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use futures::future::BoxFuture;
-use tonic::transport::{Channel, Error};
+use hyper_util::rt::TokioIo;
+use tokio::{
+    io::{DuplexStream, duplex},
+    sync::mpsc,
+};
+use tonic::{
+    codegen::Service,
+    transport::{Channel, Error, Uri},
+};
 
-use crate::{Credentials, PipeConnector};
+use crate::Credentials;
+
+/// Maximum number of bytes that wait in each direction of a pipe.
+const PIPE_BYTES_MAX: usize = 256 * 1024;
+/// Maximum number of pipes that wait to be accepted.
+const UNACCEPTED_PIPES_MAX: usize = 4;
 
 /// HTTP/2 pings on a connection that receives no data. A process that has lost its power or its
 /// network does not close its connections, so only an unanswered ping shows that the process is
@@ -98,5 +116,38 @@ impl Endpoint {
             Some(connector) => self.endpoint.connect_with_connector_lazy(connector),
             None => self.endpoint.connect_lazy(),
         }
+    }
+}
+
+/// Connects to a gRPC server in the same process. Such a connection needs no socket and no
+/// certificate.
+#[derive(Clone, Debug)]
+pub struct PipeConnector(mpsc::Sender<DuplexStream>);
+
+impl PipeConnector {
+    /// Also returns the server's ends of the pipes.
+    #[must_use]
+    pub fn with_listener() -> (Self, mpsc::Receiver<DuplexStream>) {
+        let (connector, listener) = mpsc::channel(UNACCEPTED_PIPES_MAX);
+        (Self(connector), listener)
+    }
+}
+
+impl Service<Uri> for PipeConnector {
+    type Response = TokioIo<DuplexStream>;
+    type Error = io::Error;
+    type Future = BoxFuture<'static, io::Result<Self::Response>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _: Uri) -> Self::Future {
+        let server = self.0.clone();
+        Box::pin(async move {
+            let (own_end, server_end) = duplex(PIPE_BYTES_MAX);
+            server.send(server_end).await.map_err(|_| io::ErrorKind::ConnectionRefused)?;
+            Ok(TokioIo::new(own_end))
+        })
     }
 }

@@ -22,22 +22,21 @@ mod credentials;
 mod endpoint;
 mod in_process_network;
 mod inbound_streams;
-mod pipe;
 mod retries;
 mod streams;
 mod text_file;
-mod unsent_calls;
 
 pub use credentials::{
     CertificateFileError, Credentials, TLS_READ_BUFFER_BYTES, prefer_fast_curves, read_key_pair,
 };
+#[doc(hidden)]
+pub use endpoint::PipeConnector;
 pub use endpoint::{Endpoint, KeepAlive, endpoint};
 pub use in_process_network::{
     InProcessNetwork, IncomingMessages, LocalFunction, LocalStream, Responder,
 };
 pub use inbound_streams::{InboundStream, InboundStreams};
-#[doc(hidden)]
-pub use pipe::PipeConnector;
+pub use retries::was_never_sent;
 pub use retries::{Backoff, PooledRequestId, RequestIdPool};
 pub use streams::{
     RequestQueue, RequestSource, RequestStream, StreamService, for_each_response, open_stream,
@@ -46,4 +45,3 @@ pub use streams::{
 pub use text_file::{
     decode_text, hash_file_content, normalize_pem, read_pem_file, read_text_file, text_from_bytes,
 };
-pub use unsent_calls::was_never_sent;

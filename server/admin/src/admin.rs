@@ -30,7 +30,10 @@ use crate::{
         status::NodeStatuses,
     },
     limits::STATUS_TIMEOUT,
-    placement::{Placement, PlacementLock, host::ServerHost, move_steps::MoveSteps},
+    placement::{
+        Placement, PlacementLock,
+        host::{MoveSteps, ServerHost},
+    },
     view::{ClusterReports, ClusterView},
 };
 

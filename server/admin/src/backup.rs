@@ -10,28 +10,34 @@
 //! is exported, no checkpoint of it can be made. So a client that reads too slowly is disconnected,
 //! and a node serves one backup at a time.
 
-mod note;
-
 use std::{
     io::{self, Write},
     sync::Arc,
 };
 
 use bytes::BytesMut;
-use switchboard_api::v1::{self, backup_response::Content};
-use switchboard_engine::{GroupId, META_GROUP, Shard, ShardRange};
+use switchboard_api::{
+    file_storage::note_backup,
+    v1::{self, backup_response::Content},
+};
+use switchboard_engine::{Command, FormatFeature, GroupId, META_GROUP, Shard, ShardRange, planted};
 use switchboard_node::{NodeValues, Replicas, ResponseStream, StreamSender};
 use switchboard_raft::Group;
 use switchboard_service::Shutdown;
+use switchboard_wire as wire;
 use tokio::{
     runtime::Handle,
     sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    time::Instant,
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use self::note::BackupNote;
-use crate::{cluster::read_points::ReadPoints, errors, limits};
+use crate::{
+    cluster::read_points::ReadPoints,
+    errors,
+    limits::{self, BACKUP_NOTE_INTERVAL},
+};
 
 /// Exports and verifies the replicas on this node.
 pub(crate) struct Backups {
@@ -297,5 +303,46 @@ impl Write for GroupExport {
     /// Does nothing: [`Self::run`] sends the last chunk.
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+/// Tells the gateways of one running backup, so that they keep the files that it refers to.
+struct BackupNote {
+    replicas: Arc<Replicas>,
+    values: Arc<NodeValues>,
+    attempted_at: Option<Instant>,
+}
+
+impl BackupNote {
+    fn new(replicas: &Arc<Replicas>, values: &Arc<NodeValues>) -> Self {
+        Self { replicas: replicas.clone(), values: values.clone(), attempted_at: None }
+    }
+
+    /// Writes the note unless it is fresh. Call it before each export. A failure gives a warning and
+    /// does not end the backup, because a store with a full disk needs its backup most.
+    async fn renew(&mut self) -> Option<String> {
+        let is_fresh = self.attempted_at.is_some_and(|at| at.elapsed() < BACKUP_NOTE_INTERVAL);
+        if is_fresh || !self.may_have_files() || planted::BACKUP_NOT_NOTED.is_planted() {
+            return None;
+        }
+        self.attempted_at = Some(Instant::now());
+        let note = wire::decode_write(note_backup())?;
+        let reason = match self.values.commit(Command::WriteValue(note)).await {
+            Ok(_) => return None,
+            Err(error) => error.to_string(),
+        };
+        tracing::warn!(reason, "backup not noted for the gateways");
+        Some(format!(
+            "gateways may delete files that this backup refers to, because the store cannot tell \
+             them of it ({reason}): back up again when the store accepts writes"
+        ))
+    }
+
+    fn may_have_files(&self) -> bool {
+        self.replicas.read_meta(|meta| {
+            let has_gateways = meta.gateways().next().is_some()
+                || meta.other_gateways().any(|(_, cell)| cell.last_incarnation != 0);
+            has_gateways && meta.supports(FormatFeature::Values)
+        })
     }
 }

@@ -4,31 +4,44 @@
 //! the missing groups are read from another node. If a node has sent only a part of a group, the
 //! backup fails, because this part is already in the file.
 
-mod own_cluster;
 mod sources;
-mod writer;
 
 use std::{
     collections::BTreeSet,
-    io,
+    fs::{self, File},
+    io::{self, BufWriter, Write},
+    os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
     sync::Arc,
 };
 
-use futures::{TryStreamExt as _, stream::BoxStream};
-use switchboard_api::v1::{self, backup_response::Content};
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream::BoxStream};
+use switchboard_api::v1::{
+    self, backup_response::Content, cluster_service_client::ClusterServiceClient,
+};
 use switchboard_engine::{
     ExportError, GroupId, LogId, META_GROUP, Store,
-    backup::{Manifest, Part},
+    backup::{BackupWriter, Manifest, Part},
     fs::{Files, RealFiles},
 };
-pub use switchboard_raft::{SalvageError, SalvagedBackup};
-use tokio::{sync::mpsc, task::spawn_blocking};
+use tokio::{
+    sync::mpsc::{self, Receiver},
+    task::spawn_blocking,
+};
 use tonic::Status;
 
+use crate::{
+    admin::Admin,
+    limits::{BACKUP_CHUNK_BYTES, BACKUP_CHUNKS_AHEAD_MAX},
+};
+
+pub use switchboard_raft::{SalvageError, SalvagedBackup};
+
 pub use self::sources::{BackupSource, BackupSources};
-use self::writer::{BackupPiece, PartialFile};
-use crate::limits::{BACKUP_CHUNKS_AHEAD_MAX, BACKUP_FAILED_NODES_MAX};
+
+/// A backup fails once this many nodes have failed. A few failures are expected while replicas move.
+const BACKUP_FAILED_NODES_MAX: usize = 8;
 
 /// The responses of one node to a `BackupRequest`.
 pub type BackupStream = BoxStream<'static, Result<v1::BackupResponse, Status>>;
@@ -255,4 +268,112 @@ impl PartialBackup<'_> {
     async fn send(&self, piece: BackupPiece) -> Result<(), BackupReadError> {
         self.pieces.send(piece).await.map_err(|_| BackupReadError::WriterEnded)
     }
+}
+
+/// A node backs up its own cluster. It calls other nodes only for shards that it cannot export.
+impl BackupClient for Admin {
+    async fn list_sources(&self) -> Result<BackupSources, String> {
+        let own = self.replicas.raft().node_info();
+        let nodes = self.statuses.list_nodes().await.nodes;
+        let shards = self.statuses.list_shards().await.shards;
+        Ok(BackupSources::new(own.node_id, &own.address, nodes, shards))
+    }
+
+    async fn open_stream(&self, source: &BackupSource) -> Result<BackupStream, tonic::Status> {
+        let groups = source.groups.clone();
+        if source.node_id == self.replicas.node_id() {
+            return Ok(self.backups.backup(groups)?.boxed());
+        }
+        let channel = self.members.open_channel(source.node_id, &source.address).await?;
+        let stream =
+            ClusterServiceClient::new(channel).backup(v1::BackupRequest { groups }).await?;
+        Ok(stream.into_inner().boxed())
+    }
+
+    fn warn(&self, warning: &str) {
+        tracing::warn!("{warning}");
+    }
+}
+
+/// The next piece of the file.
+enum BackupPiece {
+    Manifest { manifest: Manifest, cell_groups: Vec<GroupId> },
+    Part(Part),
+    Chunk(Bytes),
+    PartEnd,
+    End,
+}
+
+/// A backup under its temporary name. Dropping an incomplete one deletes it.
+struct PartialFile {
+    file: File,
+    temporary: PathBuf,
+    target: PathBuf,
+}
+
+impl PartialFile {
+    fn create(target: PathBuf) -> io::Result<Self> {
+        if target.exists() {
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the file already exists"));
+        }
+        let temporary = target.with_added_extension("partial");
+        // A backup has the secrets of all sessions.
+        let mut options = File::options();
+        options.write(true).create(true).truncate(false).mode(0o600);
+        let file = options.open(&temporary)?;
+        // Not every file system has locks, so only a lock that is held is an error.
+        if matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock)) {
+            return Err(io::Error::other("another backup is writing this file"));
+        }
+        // The file may be left from an earlier release. Not every file system has permissions.
+        let _ = file.set_permissions(fs::Permissions::from_mode(0o600));
+        file.set_len(0)?;
+        Ok(Self { file, temporary, target })
+    }
+
+    /// Returns the size of the file. Fails if `pieces` closes before the end.
+    fn write(self, pieces: Receiver<BackupPiece>) -> io::Result<u64> {
+        self.write_with(|out| write_pieces(out, pieces)).map(|((), bytes)| bytes)
+    }
+
+    /// Returns the result of `fill`, and the size of the file.
+    fn write_with<T, E: From<io::Error>>(
+        self,
+        fill: impl FnOnce(&mut dyn Write) -> Result<T, E>,
+    ) -> Result<(T, u64), E> {
+        let mut out = BufWriter::with_capacity(BACKUP_CHUNK_BYTES, &self.file);
+        let filled = fill(&mut out)?;
+        out.flush()?;
+        self.file.sync_all()?;
+        fs::rename(&self.temporary, &self.target)?;
+        let parent = self.target.parent().filter(|parent| !parent.as_os_str().is_empty());
+        RealFiles.sync_dir(parent.unwrap_or(Path::new(".")))?;
+        Ok((filled, self.file.metadata()?.len()))
+    }
+}
+
+impl Drop for PartialFile {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.temporary);
+    }
+}
+
+/// Writes a backup file on a thread that may block. The file gets its name when it is complete.
+fn write_pieces(out: &mut dyn Write, mut pieces: Receiver<BackupPiece>) -> io::Result<()> {
+    let incomplete = || io::Error::other("the backup is incomplete");
+    let Some(BackupPiece::Manifest { manifest, cell_groups }) = pieces.blocking_recv() else {
+        return Err(incomplete());
+    };
+    let mut writer = BackupWriter::with_groups(out, &manifest, &cell_groups)?;
+    loop {
+        match pieces.blocking_recv() {
+            Some(BackupPiece::Part(part)) => writer.begin_part(&part)?,
+            Some(BackupPiece::Chunk(chunk)) => writer.write_part(&chunk)?,
+            Some(BackupPiece::PartEnd) => writer.end_part()?,
+            Some(BackupPiece::End) => break,
+            Some(BackupPiece::Manifest { .. }) | None => return Err(incomplete()),
+        }
+    }
+    writer.finish()?;
+    Ok(())
 }

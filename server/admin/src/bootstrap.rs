@@ -7,7 +7,7 @@
 //! ```
 //! Each step can be repeated, so after a crash the same command on the same node finishes the work.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use switchboard_api::v1;
 use switchboard_engine::NodeInfo;
@@ -20,13 +20,15 @@ use tonic::{Code, Status};
 
 use crate::{
     cluster::{
-        addresses::{change_addresses, has_new_addresses},
-        members::{Members, identified_member},
+        members::{Members, change_addresses, has_new_addresses, identified_member},
         upgrade::Upgrades,
     },
     errors, limits,
-    placement::{Placement, PlacementLock, default_shards::note_default_shards},
+    placement::{Placement, PlacementLock, splits::note_default_shards},
 };
+
+/// How long `cluster init` retries raising the format while a leader or a node is unavailable.
+const NEW_CLUSTER_UPGRADE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Creates a cluster.
 pub(crate) struct Bootstrap {
@@ -128,7 +130,7 @@ impl Bootstrap {
         // A new cluster never has to roll back to an older release, so it starts with the newest
         // format that all its nodes read.
         let upgrade = || self.upgrades.commit_upgrade(v1::UpgradeRequest::default());
-        upgrade_new_cluster(upgrade, Instant::now() + limits::NEW_CLUSTER_UPGRADE_TIMEOUT).await?;
+        upgrade_new_cluster(upgrade, Instant::now() + NEW_CLUSTER_UPGRADE_TIMEOUT).await?;
         if named.is_none() && shards == 1 && self.replicas.meta().is_leader() {
             note_default_shards(self.replicas.raft()).await;
         }

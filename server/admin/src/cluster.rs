@@ -1,6 +1,5 @@
 //! What a cluster has besides its shards: members, cells, a storage format and API keys.
 
-pub(crate) mod addresses;
 pub(crate) mod api_keys;
 pub(crate) mod cells;
 pub mod founding;

@@ -28,8 +28,11 @@ use tokio::{
 
 use crate::{
     inspection::status::NodeStatuses,
-    limits::{HISTORY_INTERVAL, MISSED_CONTACTS_MAX, STATUS_TIMEOUT},
+    limits::{HISTORY_INTERVAL, STATUS_TIMEOUT},
 };
+
+/// A node is lost once it has missed this many questions in a row.
+const MISSED_CONTACTS_MAX: u32 = 2;
 
 /// Copies the events of the other nodes, notices which of them are lost, and writes the file.
 pub struct HistoryKeeper {

@@ -1,7 +1,6 @@
 //! Reports on nodes and replicas. Nothing here changes the cluster.
 
 pub(crate) mod backup_schedule;
-mod catch_ups;
 pub(crate) mod comparison;
 pub(crate) mod mailbox_search;
 

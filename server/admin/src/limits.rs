@@ -35,23 +35,6 @@ pub const METRICS_VIEW_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How often a node looks for events, asks the others for theirs, and at most writes its file.
 pub(crate) const HISTORY_INTERVAL: Duration = Duration::from_secs(1);
-/// A node is lost once it has missed this many questions in a row.
-pub(crate) const MISSED_CONTACTS_MAX: u32 = 2;
-/// How often a node looks for wrong replicas. The rebuild of a small one takes less than a second.
-pub(crate) const REBUILD_CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// The elections within this time are one event.
-pub(crate) const ELECTIONS_MERGE_TIME: Duration = Duration::from_millis(100);
-
-// Scheduled backups
-
-/// A backup is overdue after one and a half of the usual gaps, and this time.
-pub(crate) const BACKUP_DELAY_MAX: Duration = Duration::from_secs(60 * 60);
-/// The usual gap between backups is learned from this many, which cover two weekends of a daily job.
-pub(crate) const BACKUP_GAPS_MAX: usize = 14;
-/// The gaps count once the backups span this time.
-pub(crate) const BACKUP_SCHEDULE_AGE_MIN: Duration = Duration::from_secs(23 * 60 * 60);
-/// The gap that is assumed until then.
-pub(crate) const BACKUP_GAP_UNKNOWN: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 // The console
 
@@ -84,18 +67,8 @@ pub const FOUNDING_SURVEY_INTERVAL: Duration = Duration::from_millis(100);
 /// How often such a node logs what it waits for.
 pub const FOUNDING_WARNING_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long one attempt of `node add` waits for the new member's first answer.
-pub(crate) const NEW_MEMBER_WAIT_MAX: Duration = Duration::from_secs(3);
-/// How long `cluster init` and `cluster upgrade` wait for all nodes to apply a new format.
-pub(crate) const FORMAT_APPLY_WAIT_MAX: Duration = Duration::from_secs(3);
-/// How long `cluster init` retries raising the format while a leader or a node is unavailable.
-pub(crate) const NEW_CLUSTER_UPGRADE_TIMEOUT: Duration = Duration::from_secs(30);
-
 /// Pause between two requests to other nodes for a newer membership.
 pub const MEMBERSHIP_REFRESH_PAUSE: Duration = Duration::from_secs(1);
-
-/// How long nodes with new addresses may take to elect a leader and record the addresses.
-pub(crate) const NEW_ADDRESSES_TIMEOUT: Duration = Duration::from_secs(60);
 
 // Operators' calls
 
@@ -128,15 +101,11 @@ pub const PROBE_PAUSE: Duration = Duration::from_millis(20);
 pub const COMPARE_TRIES_MAX: u32 = 50;
 /// Pause between two attempts to compare replicas.
 pub const COMPARE_PAUSE: Duration = Duration::from_millis(50);
-/// A backup fails once this many nodes have failed. A few failures are expected while replicas move.
-pub(crate) const BACKUP_FAILED_NODES_MAX: usize = 8;
 
 // Starting and stopping
 
 /// How long a new node with `single` listens for a cluster that knows its address.
 pub const FOUNDING_WAIT: Duration = Duration::from_millis(400);
-/// How often a node with `single` checks whether another cluster has called it.
-pub(crate) const CLAIM_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const _: () = assert!(FOUNDING_WAIT.as_millis() > 3 * PEER_DIAL_PAUSE.as_millis());
 /// How often a running node checks whether its log has failed.
 pub const LOG_CHECK_INTERVAL: Duration = Duration::from_millis(500);

@@ -2,37 +2,45 @@
 //! records the changes that operators request, one at a time.
 //!
 //! ```text
-//!  an operator's change ─▶ Placement ─┬─ nodes.rs    nodes are added, drained, removed
+//!  an operator's change ─▶ Placement ─┬─ this file   nodes are added, drained and removed
 //!                                     ├─ splits.rs   splits begin and are aborted
-//!                                     └─ moves.rs    moves begin and are aborted
-//!  rebalance.rs      plans all rounds of a rebalance
-//!  progress.rs       lists the moves
-//!  host.rs           serves `switchboard-controller`, which carries the changes out
-//!  move_steps.rs     takes one step of a move, on the leader of the shard
+//!                                     └─ moves.rs    moves are planned, begun, listed and aborted
+//!  host.rs   serves `switchboard-controller`, which carries the changes out
 //! ```
 
-pub(crate) mod default_shards;
 pub(crate) mod host;
-pub(crate) mod move_steps;
 pub(crate) mod moves;
-mod nodes;
-mod progress;
-mod rebalance;
 mod splits;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use switchboard_api::v1::{self, change_placement_request::Change};
-use switchboard_controller::Controller;
-pub(crate) use switchboard_controller::PlacementLock;
-use switchboard_node::{Forwarder, NodeValues, Replicas, StoreNode};
+use switchboard_controller::{Controller, checks};
+use switchboard_engine::{
+    Command, CommandStatus, NodeInfo, NodeState, ReadmitNode, ReplicaMove, Reply, SetNode,
+    SetNodeState,
+};
+use switchboard_node::{
+    Forwarder, HandshakeError, Membership, NodeValues, Replicas, StoreNode, reported_formats,
+};
+use switchboard_raft::NodeId;
+use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use crate::{
-    cluster::{members::Members, read_points::ReadPoints},
+    cluster::{
+        members::{Members, identified_member},
+        read_points::ReadPoints,
+    },
     errors,
     inspection::status::NodeStatuses,
+    limits,
 };
+
+pub(crate) use switchboard_controller::PlacementLock;
+
+/// How long one attempt of `node add` waits for the new member's first answer.
+const NEW_MEMBER_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// Checks and records the changes of placement that operators request.
 pub struct Placement {
@@ -103,5 +111,200 @@ impl Placement {
         }
         let placement_version = self.replicas.read_meta(|meta| meta.placement().version());
         Ok(v1::ChangePlacementResponse { placement_version })
+    }
+
+    async fn add_node(&self, request: v1::AddNodeRequest) -> Result<(), Status> {
+        let v1::NodeInfo { node_id, address } = request.node.unwrap_or_default();
+        if node_id == 0 || address.is_empty() {
+            let message = "the node needs an id above 0 and an address".to_owned();
+            return Err(errors::placement_refused("INVALID", message));
+        }
+        let (cluster, is_placed, role) = self.replicas.read_meta(|meta| {
+            let is_placed = |shard: u32| meta.placement().replicas(shard).is_some();
+            let all_placed = (0..meta.shards()).all(is_placed);
+            (meta.cluster(), all_placed, meta.placement().role(node_id))
+        });
+        let cluster = cluster.ok_or_else(errors::not_initialized)?;
+        if !is_placed {
+            return Err(errors::not_yet("the placement of the shards is being recorded"));
+        }
+        if role.state == NodeState::Removed {
+            let message = format!(
+                "node {node_id} was removed, and its id cannot be used again: start it with \
+                 another --node-id and a new directory as --data"
+            );
+            return Err(errors::placement_refused("NODE_REMOVED", message));
+        }
+        let member = self.identify_new_member(node_id, &address, cluster.cluster_id).await?;
+        let known =
+            self.replicas.raft().known_nodes().into_iter().find(|known| known.node_id == node_id);
+        if let Some(known) = known
+            && (known.disk_id != member.disk_id || self.is_returning(node_id))
+        {
+            return self.readmit_node(&known, &member, request.lost_disk, cluster.cluster_id).await;
+        }
+        let set = SetNode { node_id, address, disk_id: member.disk_id };
+        self.replicas.change_meta(Command::SetNode(set)).await?;
+        // If the command is repeated without a zone, the node keeps its zone.
+        let zone = if request.zone.is_empty() { role.zone } else { request.zone };
+        let role = SetNodeState { node_id, state: role.state, zone };
+        self.replicas.change_meta(Command::SetNodeState(role)).await?;
+        // The only node of a cluster has no list of members, and would refuse its own invitation.
+        if self.replicas.raft().known_nodes().len() > 1 {
+            self.invite_member(&member, cluster.cluster_id).await?;
+        }
+        self.wait_for_answer(node_id).await
+    }
+
+    /// The link to a new member opens a moment after its invitation. Until then, a plan takes the
+    /// member for a silent one, and gives it no replica.
+    async fn wait_for_answer(&self, node_id: NodeId) -> Result<(), Status> {
+        let answered = async {
+            while self.statuses.poll_status(node_id).await.is_none() {
+                sleep(limits::READY_CHECK_INTERVAL).await;
+            }
+        };
+        let message = format!("node {node_id} is added, but does not answer");
+        timeout(NEW_MEMBER_WAIT_MAX, answered).await.map_err(|_| errors::not_yet(&message))
+    }
+
+    /// Whether a node is being readmitted after it lost its disk.
+    fn is_returning(&self, node_id: NodeId) -> bool {
+        self.replicas.read_meta(|meta| meta.placement().is_returning(node_id))
+    }
+
+    /// Readmits a member with a new disk. An operator may repeat the command until the readmission
+    /// is complete. On such a retry, `known` already has the new disk id.
+    async fn readmit_node(
+        &self,
+        known: &NodeInfo,
+        member: &NodeInfo,
+        lost_disk: bool,
+        cluster_id: [u8; 16],
+    ) -> Result<(), Status> {
+        let node_id = known.node_id;
+        let has_new_disk = known.disk_id != member.disk_id;
+        if has_new_disk && !lost_disk {
+            let message = format!(
+                "node {node_id} is already a member, with a different disk. If that disk is only \
+                 not mounted, start the node on it. If it is permanently lost, run `switchboard \
+                 node add {node_id} {} --lost-disk`",
+                member.address
+            );
+            return Err(errors::placement_refused("OTHER_DISK", message));
+        }
+        if has_new_disk && self.statuses.poll_status(node_id).await.is_some() {
+            let message = format!(
+                "node {node_id} runs at {} with the disk with which it joined, so that disk is \
+                 not lost. If the node at {} is a new one, start it with another --node-id",
+                known.address, member.address
+            );
+            return Err(errors::placement_refused("NOT_LOST", message));
+        }
+        // The old disk stays recorded until `ReadmitNode` replaces it.
+        let address = member.address.clone();
+        let disk_id = known.disk_id;
+        self.replicas.change_meta(Command::SetNode(SetNode { node_id, address, disk_id })).await?;
+        let readmit = ReadmitNode { node_id, disk_id: member.disk_id, is_forgotten: false };
+        match self.replicas.propose_meta(Command::ReadmitNode(readmit)).await? {
+            Reply::Done(CommandStatus::Fenced) if self.replicas.active_split().is_some() => {
+                return Err(errors::split_under_way());
+            }
+            Reply::Done(CommandStatus::Fenced) => {
+                let message = format!(
+                    "shards of node {node_id} are moving: repeat the command when `switchboard \
+                     shard list` shows no moves of them"
+                );
+                return Err(errors::placement_refused("MOVE_UNDER_WAY", message));
+            }
+            Reply::Done(status) => errors::check_applied(status)?,
+            other => return Err(errors::internal(format!("unexpected reply: {other:?}"))),
+        }
+        self.invite_member(member, cluster_id).await
+    }
+
+    /// Removes a node that has no replicas.
+    async fn remove_node(&self, node_id: NodeId) -> Result<(), Status> {
+        let state = self.replicas.read_meta(|meta| meta.placement().role(node_id).state);
+        // Removing a node again succeeds, because a client repeats the request if the response was
+        // lost.
+        if state == NodeState::Removed {
+            return Ok(());
+        }
+        self.check_member(node_id)?;
+        if self.replicas.read_meta(|meta| meta.nodes().count()) == 1 {
+            let message = format!("node {node_id} is the last one: all data would be lost");
+            return Err(errors::placement_refused("LAST_NODE", message));
+        }
+        let shards = self.replicas.read_meta(|meta| meta.placement().shards_on(node_id));
+        if !shards.is_empty() {
+            let message = format!(
+                "node {node_id} has replicas of {} shards ({shards:?}), and each shard would lose \
+                 one: run `switchboard node drain {node_id}` first to move them to other nodes",
+                shards.len()
+            );
+            return Err(errors::placement_refused("HAS_REPLICAS", message));
+        }
+        self.controller.remove_node(node_id).await.map_err(errors::from_placement_error)
+    }
+
+    /// Marks a node as draining, or as active again. The controller empties draining nodes.
+    async fn drain_node(&self, request: v1::DrainNodeRequest) -> Result<(), Status> {
+        let v1::DrainNodeRequest { node_id, undo, force } = request;
+        self.check_member(node_id)?;
+        let changed = if undo {
+            self.controller.end_drain(node_id).await
+        } else {
+            self.controller.begin_drain(node_id, force).await
+        };
+        changed.map_err(errors::from_placement_error)
+    }
+
+    /// Refuses a node that does not belong to the cluster.
+    pub fn check_member(&self, node_id: NodeId) -> Result<(), Status> {
+        let is_member =
+            self.replicas.raft().known_nodes().iter().any(|node| node.node_id == node_id);
+        if is_member { Ok(()) } else { Err(errors::unknown_node(node_id)) }
+    }
+
+    /// Plans the moves that empty a member. Fails if some of its replicas have nowhere to go.
+    pub async fn plan_drain(&self, node_id: NodeId) -> Result<Vec<ReplicaMove>, Status> {
+        let view = self.controller.observe().await;
+        checks::plan_drain(view, node_id, false).map_err(errors::from_placement_error)
+    }
+
+    /// Identifies a node that is to be added, and checks that it can join this cluster.
+    async fn identify_new_member(
+        &self,
+        node_id: NodeId,
+        address: &str,
+        cluster_id: [u8; 16],
+    ) -> Result<NodeInfo, Status> {
+        let response = self.members.identify_node(node_id, address).await?;
+        let member = identified_member(node_id, address, &response)?;
+        if !response.cluster_id.is_empty() && response.cluster_id != cluster_id.as_slice() {
+            return Err(errors::already_in_cluster(node_id));
+        }
+        if !response.import_id.is_empty() {
+            return Err(errors::has_import(node_id));
+        }
+        let formats = reported_formats(response.format_oldest, response.format_newest);
+        let active = self.replicas.active_format();
+        if !formats.reads(active) {
+            let error = HandshakeError::Format { node: node_id, active, formats };
+            return Err(errors::from_handshake_error(error.reason(), &error));
+        }
+        Ok(member)
+    }
+
+    /// Sends the membership of this cluster to a new or readmitted member.
+    async fn invite_member(&self, member: &NodeInfo, cluster_id: [u8; 16]) -> Result<(), Status> {
+        let mut members = self.replicas.raft().known_nodes();
+        members.retain(|known| known.node_id != member.node_id);
+        members.push(member.clone());
+        members.sort_by_key(|member| member.node_id);
+        // `as_of` is 0, so that this membership does not spread to other nodes. They must not learn
+        // of a new disk before every group has removed the replicas on the old disk.
+        self.members.invite_node(member, &Membership { cluster_id, as_of: 0, members }).await
     }
 }

@@ -1,26 +1,32 @@
 //! Starting, running and stopping a node.
 
-mod api_key_file;
 mod error;
-mod identity;
 mod open_node;
 mod options;
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    fs,
+    io::{self, Write as _},
+    net::SocketAddr,
+    os::unix::fs::OpenOptionsExt as _,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures::future::BoxFuture;
+use switchboard_api::v1;
 use switchboard_engine::log::Log;
 use switchboard_messaging::{Messaging, messaging_rpcs, offer_calls};
-use switchboard_node::{PeerNodes, StoreNode, build_grpc_server};
+use switchboard_node::{PeerNodes, StoreNode, build_grpc_server, check_api_key};
 use switchboard_raft::Node;
 use switchboard_service::{Readiness, connections::PortRule};
-use switchboard_transport::PipeConnector;
+use switchboard_transport::{PipeConnector, read_text_file};
 use tokio::{net::TcpListener, task::JoinHandle};
 
 use crate::{admin::Admin, limits, rpcs::admin_rpcs};
 
 pub use self::{
-    api_key_file::ApiKeyFileError,
     error::{StoreFailure, StoreStartError},
     options::ServerOptions,
 };
@@ -67,7 +73,7 @@ async fn launch(
     let credentials = config.accepted.credentials.clone();
     let raft = &config.raft;
     let peers = PeerNodes::open(raft.node_id, raft.formats, &raft.data_dir, credentials)?;
-    let founding_wait = identity::founding_wait(&config);
+    let founding_wait = open_node::founding_wait(&config);
     let defers = founding_wait.is_some();
     let (node, has_founded_alone) = open_node::open_node(&config, &peers, address, defers).await?;
 
@@ -134,7 +140,7 @@ async fn found_unless_claimed(
     config: &ServerOptions,
     wait: Duration,
 ) -> Result<StoreServer, StoreStartError> {
-    if identity::is_claimed_within(&server.store, wait).await {
+    if open_node::is_claimed_within(&server.store, wait).await {
         server.yields_to_claims = false;
         return Ok(server);
     }
@@ -152,7 +158,7 @@ async fn wait_for_failure(store: &Arc<StoreNode>, yields_to_claims: bool) -> Str
     tokio::select! {
         failure = store.replicas.raft().wait_for_failure() => failure.to_string(),
         () = wait_for_log_failure(store.replicas.raft()) => LOG_FAILED.to_owned(),
-        conflict = identity::wait_for_conflict(store, yields_to_claims) => conflict.to_string(),
+        conflict = open_node::wait_for_conflict(store, yields_to_claims) => conflict.to_string(),
     }
 }
 
@@ -306,6 +312,23 @@ impl StoreServer {
             is_released,
         }
     }
+
+    /// Makes sure that the file contains a valid key. If it does not, creates a key with the
+    /// default scopes and writes it to the file, which only the owner can read.
+    ///
+    /// # Errors
+    /// See [`ApiKeyFileError`].
+    pub async fn ensure_api_key(&self, name: &str, path: &Path) -> Result<(), ApiKeyFileError> {
+        let found = read_text_file(path).unwrap_or_default();
+        if check_api_key(&self.store.replicas, found.trim()).is_some() {
+            return Ok(());
+        }
+        let request = v1::CreateApiKeyRequest { name: name.to_owned(), ..Default::default() };
+        let created = self.admin.api_keys.create_api_key(request).await;
+        let refused = |status: tonic::Status| ApiKeyFileError::Refused(status.message().to_owned());
+        replace_key_file(path, &created.map_err(refused)?.secret)
+            .map_err(|source| ApiKeyFileError::File { path: path.to_owned(), source })
+    }
 }
 
 struct ShutdownOutcome {
@@ -315,4 +338,31 @@ struct ShutdownOutcome {
     has_log_failed: bool,
     /// The data directory can be opened again.
     is_released: bool,
+}
+
+/// Why a valid API key could not be written to a file.
+#[derive(Debug, thiserror::Error)]
+pub enum ApiKeyFileError {
+    /// The file cannot be written.
+    #[error("cannot write {path}: {source}")]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// The error of the operating system.
+        source: io::Error,
+    },
+    /// The store did not create a key.
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// Replaces the file by a rename, so that the key is never in a file that other users can read.
+fn replace_key_file(path: &Path, key: &str) -> io::Result<()> {
+    let temporary = path.with_extension("new");
+    // A crash may have left the temporary file behind.
+    let _ = fs::remove_file(&temporary);
+    let mut options = fs::OpenOptions::new();
+    let mut file = options.write(true).create_new(true).mode(0o600).open(&temporary)?;
+    writeln!(file, "{key}")?;
+    fs::rename(&temporary, path)
 }

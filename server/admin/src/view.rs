@@ -9,7 +9,6 @@
 mod cluster;
 mod node;
 mod problems;
-mod silent_nodes;
 pub mod summary;
 mod test_views;
 

@@ -11,9 +11,7 @@
 #![allow(missing_docs, reason = "no stable API, and many names say all")]
 
 mod access;
-mod body;
 mod caller;
-mod chat_processes;
 pub mod limits;
 mod messages;
 mod problem;
@@ -21,7 +19,6 @@ mod reports;
 mod request;
 mod routes;
 mod users;
-mod uuid_recipients;
 mod values;
 
 use std::{sync::Arc, time::Instant};
@@ -49,9 +46,9 @@ use switchboard_process::{
 use tokio::time::timeout;
 
 use self::{
-    body::{RequestBody, read_body},
     caller::{LOCAL_PREFIX, LOCAL_SCOPES, WrongKeyCounter},
-    uuid_recipients::UuidRecipients,
+    messages::UuidRecipients,
+    request::{RequestBody, read_body},
 };
 
 pub use self::{
@@ -228,7 +225,7 @@ impl RequestGuard {
     }
 }
 
-/// Returns the JSON of the answer. That of a `GET` needs room in the budget until it is sent.
+/// Returns the JSON of the answer. The answer to a `GET` needs room in the budget until it is sent.
 async fn answer_within_budget(
     route: &BoundRoute,
     request: ApiRequest,

@@ -6,8 +6,6 @@ use switchboard_api::limits;
 pub(crate) use switchboard_messaging::limits::{REVOCATION_WAIT_MAX, ROUTE_TIMEOUT};
 pub(crate) use switchboard_node::limits::{BUDGET_WAIT_MAX, RETRY_AFTER, VALUE_PAGE_DEFAULT};
 
-/// A body up to this size needs no room in the budget of all clients.
-pub(crate) const API_UNCHARGED_BODY_BYTES: usize = 16 << 10;
 /// Maximum size of a request body. The largest message fits, even if JSON escapes each of its
 /// bytes.
 pub const API_REQUEST_BYTES_MAX: usize = 512 << 10;
@@ -20,8 +18,6 @@ pub const REQUEST_ID_BYTES_MAX: usize = 256;
 pub(crate) const UUID_RECIPIENTS_MAX: usize = 200_000;
 /// Maximum number of pairs in one change of access lists. A pair has up to two items.
 pub(crate) const API_PAIRS_MAX: usize = limits::ITEMS_PER_BATCH_MAX / 2;
-/// How many shards one request asks for their reports at the same time.
-pub(crate) const REPORT_SHARDS_IN_FLIGHT_MAX: usize = 4;
 /// How long a body may take to arrive.
 pub const API_BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the answer to a request may take after the body has arrived.

@@ -1,27 +1,37 @@
 //! `POST /v1/messages`: sends a message as the system or for a user.
 
-use std::sync::Arc;
+use std::{
+    hash::{BuildHasher as _, RandomState},
+    num::NonZeroUsize,
+    sync::Arc,
+};
 
 use aws_lc_rs::digest;
 use bytes::Bytes;
+use lru::LruCache;
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::json;
 use switchboard_api::{
     SYSTEM_USER, back_end_copy, shard_of, silent_message,
-    v1::{self, DeviceRef, ItemStatus, route_request},
+    v1::{
+        self, DeviceRef, EnqueueRequest, ItemStatus, RouteRequest, enqueue_request,
+        enqueue_response, message::Kind, route_request, route_response,
+    },
     validate::{self, ValidationError},
 };
 use switchboard_engine::{FORMAT_DEVICE_KEYS, FormatFeature};
+use switchboard_messaging::Messaging;
+use switchboard_process::traces::{TraceSpan, TraceStep, TracedItem};
+use tonic::Status;
 use uuid::Uuid;
 
 use crate::{
     ApiResult, HttpApi,
-    chat_processes::{is_waiting, send_through_chat},
-    limits::REQUEST_ID_BYTES_MAX,
+    limits::{REQUEST_ID_BYTES_MAX, UUID_RECIPIENTS_MAX},
     problem::ProblemDetails,
     request::{ApiRequest, required_bytes, text_or_base64, with_whole_numbers},
     users::read_device_list,
-    uuid_recipients::{EarlierRecipient, UuidUse},
 };
 
 #[derive(Deserialize)]
@@ -153,8 +163,144 @@ fn derive_message_id(
     Ok(uuid::Builder::from_custom_bytes(bytes).into_uuid())
 }
 
+/// A chat process pushes a message to connected devices, and wakes up the others.
+///
+/// Sends a message through one of the chat processes, or through a second one if the first
+/// fails. If both fail or none is live, enqueues the message directly. Connected devices then
+/// get the message when their gateway next checks their mailboxes. Returns OK or DUPLICATE.
+async fn send_through_chat(
+    store: &std::sync::Arc<Messaging>,
+    message: route_request::Send,
+) -> Result<ItemStatus, ProblemDetails> {
+    let traced = TracedItem::for_message(&message.message_id);
+    let span = traced.map(|item| TraceSpan::begin(TraceStep::Post, item));
+    let mut is_repeated = false;
+    for address in store.chats.choose_addresses() {
+        let request = RouteRequest { sends: vec![message.clone()], ..RouteRequest::default() };
+        match store.chats.route(&address, request).await {
+            Ok(Some(result)) => {
+                if let Some(span) = span {
+                    span.end(result.status().as_str_name());
+                }
+                return check_result(&result, is_repeated);
+            }
+            failure => {
+                tracing::debug!(address, ?failure, "chat process has not answered");
+                is_repeated = true;
+            }
+        }
+    }
+    let stored = enqueue(store, message).await?.map_or(ItemStatus::Unavailable, |it| it.status());
+    let result = route_response::Result { status: stored.into(), ..Default::default() };
+    check_result(&result, is_repeated)
+}
+
+/// Whether a message that was answered DUPLICATE waits in a mailbox of its recipient.
+async fn is_waiting(
+    store: &std::sync::Arc<Messaging>,
+    duplicate: route_request::Send,
+) -> Result<bool, Status> {
+    let result = enqueue(store, duplicate).await?.unwrap_or_default();
+    Ok(result.stored.iter().any(|stored| stored.seq != 0))
+}
+
+async fn enqueue(
+    store: &std::sync::Arc<Messaging>,
+    message: route_request::Send,
+) -> Result<Option<enqueue_response::Result>, Status> {
+    let route_request::Send { from, to, message_id, ttl_ms, body, .. } = message;
+    let kind = Kind::Content.into();
+    let item = enqueue_request::Item {
+        is_from_user: from.as_ref().is_some_and(|it| it.user != switchboard_api::SYSTEM_USER),
+        to,
+        message_id,
+        from,
+        ttl_ms,
+        kind,
+        body,
+        device_list_version: message.device_list_version,
+    };
+    let stored = store
+        .answer_by_leaders(EnqueueRequest { items: vec![item] }, crate::users::PATIENCE)
+        .await?;
+    Ok(stored.results.into_iter().next())
+}
+
+/// Returns OK or DUPLICATE, or the reason why the message was refused. If the message was sent
+/// twice, the first attempt may have stored it, so DUPLICATE becomes OK.
+fn check_result(
+    result: &route_response::Result,
+    is_repeated: bool,
+) -> Result<ItemStatus, ProblemDetails> {
+    match result.status() {
+        ItemStatus::Duplicate if is_repeated => Ok(ItemStatus::Ok),
+        durable @ (ItemStatus::Ok | ItemStatus::Duplicate) => Ok(durable),
+        refused => {
+            let problem = ProblemDetails::from_item_status(refused);
+            let wait = std::time::Duration::from_millis(result.retry_after_ms);
+            Err(if wait.is_zero() { problem } else { problem.retry_after(wait) })
+        }
+    }
+}
+
+/// What a shard compares to recognise a repeat.
+#[derive(Clone, Copy, Hash)]
+pub(crate) struct UuidUse<'a> {
+    pub(crate) shard: Option<u32>,
+    pub(crate) from: &'a [u8],
+    pub(crate) id: Uuid,
+}
+
+/// For whom this node has sent a UUID before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum EarlierRecipient {
+    Unknown,
+    Same,
+    Other,
+}
+
+/// Remembers for whom a UUID was used as the `id` of a message.
+///
+/// A UUID becomes the message id unchanged, and a shard recognises a repeat by sender and message
+/// id alone. So the shard cannot tell a repeat from a message to another of its users.
+///
+/// The first recipient of each recent [`UuidUse`]. Both are stored as hashes.
+pub(crate) struct UuidRecipients {
+    hasher: RandomState,
+    recipients: Mutex<LruCache<u64, u64>>,
+}
+
+impl Default for UuidRecipients {
+    fn default() -> Self {
+        let capacity = const { NonZeroUsize::new(UUID_RECIPIENTS_MAX).unwrap() };
+        Self { hasher: RandomState::new(), recipients: Mutex::new(LruCache::sparse(capacity)) }
+    }
+}
+
+impl UuidRecipients {
+    /// Records `to` as the recipient, unless there is an earlier one.
+    pub(crate) fn record(&self, uuid: UuidUse<'_>, to: &[u8]) -> EarlierRecipient {
+        let key = self.hasher.hash_one(uuid);
+        let to = self.hasher.hash_one(to);
+        let mut recipients = self.recipients.lock();
+        match recipients.get(&key) {
+            Some(earlier) if *earlier == to => EarlierRecipient::Same,
+            Some(_) => EarlierRecipient::Other,
+            None => {
+                recipients.put(key, to);
+                EarlierRecipient::Unknown
+            }
+        }
+    }
+
+    pub(crate) fn forget(&self, uuid: UuidUse<'_>) {
+        self.recipients.lock().pop(&self.hasher.hash_one(uuid));
+    }
+}
+
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     fn message_id_for_format(active_format: u32, text: &str, to: &str) -> String {

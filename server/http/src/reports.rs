@@ -18,11 +18,13 @@ use uuid::Uuid;
 
 use crate::{
     ApiResult, HttpApi,
-    limits::REPORT_SHARDS_IN_FLIGHT_MAX,
     problem::ProblemDetails,
     request::{ApiRequest, insert_bytes},
     users::PATIENCE,
 };
+
+/// How many shards one request asks for their reports at the same time.
+const REPORT_SHARDS_IN_FLIGHT_MAX: usize = 4;
 
 /// The order is by shard, reporter and id. A cursor is the id and the reporter of a page's last
 /// report, so it stays valid when reports are removed.

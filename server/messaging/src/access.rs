@@ -21,9 +21,8 @@ use switchboard_wire::encode_policy;
 use tonic::Status;
 
 use crate::{
-    batch_request::BatchRequest as _,
+    batch_items::{BatchRequest as _, propose_items, status_of},
     convert, errors,
-    proposals::{propose_items, status_of},
     sessions::notices::GatewayNotices,
 };
 

@@ -9,12 +9,12 @@ use switchboard_raft::NodeId;
 use switchboard_service::grpc::Patience;
 use tonic::{Code, Status};
 
-use crate::{batch_request::BatchRequest, errors, messaging::Messaging};
+use crate::{batch_items::BatchRequest, errors, messaging::Messaging};
 
 struct BatchCall<'a, R> {
     store: &'a Messaging,
     /// The request without its items.
-    frame: R,
+    empty_request: R,
     rule: HoldRule,
 }
 
@@ -25,7 +25,7 @@ impl<'a, R: BatchRequest> BatchCall<'a, R> {
     fn take_items(store: &'a Messaging, mut request: R) -> (Self, Vec<R::Item>) {
         let rule = request.hold_rule();
         let items = std::mem::take(request.items_mut());
-        (Self { store, frame: request, rule }, items)
+        (Self { store, empty_request: request, rule }, items)
     }
 }
 
@@ -44,7 +44,7 @@ impl<R: BatchRequest> LeaderCall for BatchCall<'_, R> {
         waited: Duration,
     ) -> PendingOutcomes<'_, ItemOutcome<R>> {
         let count = items.len();
-        let mut request = self.frame.clone();
+        let mut request = self.empty_request.clone();
         *request.items_mut() = items;
         let answer =
             self.store.forwarder.ask_leader(leader, request.into_call(), waited, self.store);
@@ -55,9 +55,8 @@ impl<R: BatchRequest> LeaderCall for BatchCall<'_, R> {
                 Err(error) => vec![Err(error); count],
             };
             outcomes.resize_with(count, Self::outcome_unknown);
-            if leader.is_some()
-                && outcomes.iter().any(|it| self.judge(it) != AttemptVerdict::Answered)
-            {
+            let is_unanswered = |outcome| self.judge(outcome) != AttemptVerdict::Answered;
+            if leader.is_some() && outcomes.iter().any(is_unanswered) {
                 self.store.leaders.invalidate();
             }
             outcomes
@@ -93,7 +92,7 @@ impl<R: BatchRequest> LeaderCall for BatchCall<'_, R> {
 }
 
 impl Messaging {
-    /// Has each item answered by the leader of its user's shard, and holds it while there is none.
+    /// Sends each item to the leader of its user's shard. Holds the item while that shard has no leader.
     pub async fn answer_by_leaders<R: BatchRequest>(
         &self,
         mut request: R,
@@ -137,8 +136,11 @@ fn join_outcomes<R: BatchRequest>(outcomes: Vec<ItemOutcome<R>>) -> Result<R::Re
             return Err(first.clone());
         }
     }
-    let to_result = |error: Status| R::status_only_result(item_status_of(&error));
-    Ok(R::into_response(outcomes.into_iter().map(|it| it.unwrap_or_else(to_result)).collect()))
+    let results = outcomes.into_iter().map(|outcome| match outcome {
+        Ok(result) => result,
+        Err(error) => R::status_only_result(item_status_of(&error)),
+    });
+    Ok(R::into_response(results.collect()))
 }
 
 /// The status of the items of a request that has failed as a whole.

@@ -27,6 +27,9 @@ use tonic::{Status, transport::Channel};
 
 use crate::limits;
 
+/// With the most devices and the longest names, this many stay below the size of a request.
+const ANNOUNCEMENTS_PER_REQUEST_MAX: usize = 256;
+
 /// Connections to the chat processes, which are opened when they are needed.
 pub struct ChatProcesses {
     replicas: Arc<Replicas>,
@@ -79,7 +82,7 @@ impl ChatProcesses {
 
     async fn send_announcements(self: Arc<Self>, mut queue: mpsc::Receiver<StoredMessage>) {
         let mut stored = Vec::new();
-        while queue.recv_many(&mut stored, limits::ANNOUNCEMENTS_PER_REQUEST_MAX).await > 0 {
+        while queue.recv_many(&mut stored, ANNOUNCEMENTS_PER_REQUEST_MAX).await > 0 {
             let request = RouteRequest { stored: std::mem::take(&mut stored), ..<_>::default() };
             let addresses = self.choose_addresses();
             // Without a chat process, no device can be told.

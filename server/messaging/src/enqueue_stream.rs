@@ -18,7 +18,7 @@ use tokio::task::coop::unconstrained;
 use tonic::Status;
 
 use crate::{
-    batch_request::BatchRequest as _, batches::item_status_of, errors, limits, messaging::Messaging,
+    batch_items::BatchRequest as _, batches::item_status_of, errors, limits, messaging::Messaging,
 };
 
 impl Messaging {

@@ -33,7 +33,7 @@ pub(crate) fn list_refused(error: &switchboard_api::signed_list::ListChangeError
     status(Code::InvalidArgument, "LIST_REFUSED", error.to_string(), None)
 }
 
-/// It has no reason, because those of UNAVAILABLE say that nothing has happened.
+/// The status has no `reason`, because each reason of UNAVAILABLE means that the call had no effect.
 pub(crate) fn removal_awaits_keys() -> Status {
     Status::unavailable(
         "the device is locked out, but stays until another device has published its keys: repeat \

@@ -2,8 +2,8 @@
 //! turn requests into its commands and reads.
 //!
 //! ```text
-//!  rpcs, local_calls   check a request, and send it to its leader; so do `batches` and `enqueue_stream`
-//!  shard_items         divides a batch by shard, and confirms once that this node leads each
+//!  rpcs                checks a request, and sends it to its leader
+//!  batches             sends each item of a batch to its leader; `enqueue_stream` does so for a stream
 //!    ▼
 //!  messaging           holds the parts below, and starts their tasks
 //!    ▼
@@ -13,6 +13,8 @@
 //!  access              who may write to whom, and how much
 //!  reports             messages that users have reported
 //!  leases, chats       gateway and chat processes
+//!    ▼
+//!  batch_items         divides a batch by shard, confirms that this node leads each, and proposes items
 //! ```
 //! Leases and session events are in memory, so clients may have to retry after a restart.
 
@@ -20,7 +22,7 @@
 #![allow(missing_docs, reason = "no stable API, and many names say all")]
 
 mod access;
-mod batch_request;
+mod batch_items;
 mod batches;
 mod chats;
 mod convert;
@@ -29,20 +31,16 @@ mod errors;
 mod keys;
 mod leases;
 pub mod limits;
-mod local_calls;
 mod mailboxes;
 mod messaging;
-mod proposals;
 mod reports;
 mod rpcs;
 mod sessions;
-mod shard_items;
 
 pub use self::{
-    batch_request::BatchRequest,
+    batch_items::BatchRequest,
     leases::Leases,
-    local_calls::offer_calls,
     messaging::{Messaging, MessagingOptions},
     reports::list_reports_of_shard,
-    rpcs::{FORWARDED_COUNT, PERMISSIONS, messaging_rpcs},
+    rpcs::{FORWARDED_COUNT, PERMISSIONS, messaging_rpcs, offer_calls},
 };

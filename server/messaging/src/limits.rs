@@ -25,36 +25,11 @@ pub const STREAM_REQUESTS_MAX: usize = STREAM_ITEMS_MAX;
 /// Maximum number of items in flight on one enqueue stream. At the maximum, the stream is not read,
 /// which slows the client down instead of refusing items.
 pub const STREAM_ITEMS_MAX: usize = 4 * limits::ITEMS_PER_BATCH_MAX;
-/// Maximum number of requests in flight on one stream of look-ups.
-pub(crate) const LOCATE_REQUESTS_MAX: usize = 256;
-
-// Repeated and held claims
-
-/// For how long a leader remembers a claim. Two nodes may hold a call one after the other.
-pub(crate) const CLAIMS_REMEMBERED_FOR: Duration =
-    switchboard_node::limits::HOLD_MAX.saturating_mul(2);
-/// A leader forgets sooner beyond this many marks. A claim leaves one, and one for the session that it
-/// has replaced.
-pub(crate) const CLAIM_MARKS_MAX: usize = 1 << 18;
-/// For how long a leader expects the first attempt of a claim that it has answered at a repeat.
-pub(crate) const LOST_ATTEMPT_AGE_MAX: Duration = Duration::from_secs(600);
-/// For how long the repeat of a claim waits for the commit of the first attempt.
-pub(crate) const CLAIM_PENDING_MAX: Duration = Duration::from_secs(5);
-/// How long a batch for several shards waits until one of them has confirmed its leader.
-pub(crate) const BATCH_BARRIER_WAIT_MAX: Duration = Duration::from_millis(250);
 
 // Events for the back end
 
 /// Events of one replica that wait for the webhook. Then the oldest are dropped.
 pub(crate) const CONNECTION_EVENTS_MAX: usize = 64 * 1024;
-/// A sweep pauses while this many events of its shard wait.
-pub(crate) const CONNECTION_EVENTS_BACKLOG: usize = 4 * 1024;
-/// A follower takes no events from an entry that is older when it is applied.
-pub(crate) const FOLLOWER_EVENT_AGE_MS_MAX: u64 = 30_000;
-/// The same for a leader.
-pub(crate) const LEADER_EVENT_AGE_MS_MAX: u64 = 600_000;
-/// The pause before a failed report is repeated, and between a follower's questions to its leader.
-pub(crate) const CONNECTION_FEED_PAUSE: Duration = Duration::from_millis(500);
 
 // Leases and sessions
 
@@ -70,9 +45,6 @@ pub const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// applies while the proposal queues are empty. A login costs the store about 30 us of processor
 /// time, so most of each core remains for other work.
 pub const LOGINS_PER_CORE_PER_S: u32 = 10_000;
-/// The default budget of logins shrinks while the median commit takes this much longer than at
-/// best.
-pub(crate) const LOGIN_QUEUE_DELAY_MAX: Duration = Duration::from_millis(10);
 /// Minimum cluster-wide login rate limit, so that some devices can log in even while the proposal
 /// queues are full.
 pub const LOGINS_MIN_PER_S: u32 = 500;
@@ -107,17 +79,6 @@ pub const REVOCATION_WAIT_PAUSE: Duration = Duration::from_millis(5);
 pub const SESSION_EVENTS_MAX: usize = 64 * 1024;
 /// Maximum number of events that a watcher reads from the event log at a time.
 pub const WATCH_BATCH_MAX: usize = 256;
-/// Maximum number of separate places in the event log that a watcher has yet to read. Beyond them, it
-/// also reads the events in between.
-pub(crate) const UNREAD_RANGES_MAX: usize = 256;
-/// The estimated memory of a user of `PresenceService.Watch`.
-pub(crate) const PRESENCE_USER_BYTES: u64 = 256;
-/// The same for `SessionService.Watch`, which also keeps the user's sessions.
-pub(crate) const SESSION_WATCH_USER_BYTES: u64 = 512;
-/// Maximum number of responses that wait for a client of `PresenceService.Watch`.
-pub(crate) const PRESENCE_RESPONSES_MAX: usize = 2;
-/// How often that stream names the users whose events do not reach this node.
-pub(crate) const PRESENCE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Pause before a node subscribes again to the session events of a shard.
 pub const EVENTS_RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -125,19 +86,11 @@ pub const EVENTS_RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Messages of `Enqueue` that wait until a chat process is told about them.
 pub(crate) const ANNOUNCEMENTS_QUEUED_MAX: usize = 16_384;
-/// With the most devices and the longest names, this many stay below the size of a request.
-pub(crate) const ANNOUNCEMENTS_PER_REQUEST_MAX: usize = 256;
 /// How long a chat process may take to store a message, before another one is used.
 pub const ROUTE_TIMEOUT: Duration = Duration::from_secs(4);
 
 // Journals of gateways
 
-/// Changed connections that a journal keeps for one gateway, and that one response names.
-pub(crate) const CHANGED_CONNECTIONS_MAX: usize = 128 * 1024;
-/// Gateways in the journal of one shard.
-pub(crate) const JOURNAL_GATEWAYS_MAX: usize = 8_192;
-/// A journal forgets a gateway that has not asked for this time.
-pub(crate) const JOURNAL_IDLE_MAX: Duration = Duration::from_secs(60);
 /// A journal reads applied entries at most this often, so that a write wakes up no further task.
 pub(crate) const JOURNAL_READ_INTERVAL: Duration = Duration::from_millis(10);
 

@@ -13,7 +13,7 @@ use switchboard_engine::{AccessCommand, Command, Shard};
 use switchboard_node::{Forwarder, Replicas};
 use tonic::Status;
 
-use crate::{errors, proposals::propose_for_status};
+use crate::{batch_items::propose_for_status, errors};
 
 pub(crate) async fn submit_report(
     replicas: &Replicas,

@@ -1,34 +1,41 @@
-//! The rpcs of the messenger. [`rpc_table`] explains the fields of a row.
+//! The rpcs of the messenger. [`rpc_table`] explains the fields of a row. A gateway in this process
+//! makes its frequent calls without gRPC: see [`offer_calls`].
 
-use std::{sync::Arc, time::Duration};
+use std::{any::Any, sync::Arc, time::Duration};
 
 use futures::TryStreamExt as _;
 use switchboard_api::{
     limits::WATCH_USERS_MAX,
+    rpc::{AnyMessage, LocalResponse, WireMessage},
     v1::{self, register_request::Kind},
     validate::{self, ValidationError},
 };
 use switchboard_node::{
-    Destination::{MetaLeader, ShardLeader, UserLeader},
-    HoldRule, Reach, StreamSender, check_batch, check_operator_if, check_peer, rpc_table,
-    spawn_stream, valid,
+    Destination::{self, MetaLeader, ShardLeader, UserLeader},
+    HoldRule, Reach, StreamSender, check_batch, check_operator_if, check_peer, measure_call,
+    rpc_table, spawn_stream, valid,
 };
 use switchboard_service::{
     CertificateRole,
-    grpc::{Caller, Rpc},
+    grpc::{Caller, Patience, Rpc},
 };
-use switchboard_transport::IncomingMessages;
+use switchboard_transport::{InProcessNetwork, IncomingMessages};
 use tonic::Status;
 
 use crate::{
-    batch_request::impl_batch_request,
+    batch_items::{BatchRequest, impl_batch_request},
     convert::user_of,
     errors,
-    limits::{PRESENCE_RESPONSES_MAX, SESSION_WATCH_USER_BYTES, STREAM_RESPONSES_MAX},
+    limits::STREAM_RESPONSES_MAX,
     mailboxes::removes_all,
     messaging::Messaging,
     reports,
 };
+
+/// The estimated memory of a user of `SessionService.Watch`, which also keeps the user's sessions.
+const SESSION_WATCH_USER_BYTES: u64 = 512;
+/// Maximum number of responses that wait for a client of `PresenceService.Watch`.
+const PRESENCE_RESPONSES_MAX: usize = 2;
 
 rpc_table! {
     |store: Messaging, caller, request, waited|
@@ -382,4 +389,44 @@ async fn renew_leases(
 
 pub fn messaging_rpcs(messaging: &Arc<Messaging>) -> Vec<Rpc> {
     rpcs(messaging)
+}
+
+/// Lets gateways and chats in this process find the node in `local`. Their frequent calls then run on
+/// the caller's task.
+pub fn offer_calls(store: &Arc<Messaging>, local: &InProcessNetwork) {
+    store.offer_enqueue_streams_in(local);
+    let weak = Arc::downgrade(store);
+    local.offer(&store.replicas.raft().options().address, move |request: AnyMessage| {
+        let store = weak.upgrade().filter(|store| !store.shutdown.is_triggered())?;
+        answer_local_batch::<v1::AckRequest>(&store, "Ack", &request)
+            .or_else(|| answer_local_batch::<v1::ClaimRequest>(&store, "Claim", &request))
+            .or_else(|| answer_local_batch::<v1::ReleaseRequest>(&store, "Release", &request))
+            .or_else(|| {
+                store.replicas.check_format_supports_access().ok()?;
+                answer_local_batch::<v1::ChargeRequest>(&store, "Charge", &request)
+            })
+            .or_else(|| answer_local_fetch(store, &request))
+    });
+}
+
+fn answer_local_batch<R: BatchRequest + WireMessage + Clone>(
+    store: &Arc<Messaging>,
+    rpc: &'static str,
+    request: &AnyMessage,
+) -> Option<LocalResponse> {
+    let request = request.downcast_ref::<R>()?.clone();
+    let store = store.clone();
+    Some(Box::pin(measure_call(rpc, store.shutdown.hold(), async move {
+        let response = store.answer_by_leaders(request, Patience::NONE);
+        Ok(Box::new(response.await?) as Box<dyn Any + Send>)
+    })))
+}
+
+fn answer_local_fetch(store: Arc<Messaging>, request: &AnyMessage) -> Option<LocalResponse> {
+    let request = request.downcast_ref::<v1::FetchRequest>()?.clone();
+    Some(Box::pin(measure_call("Fetch", store.shutdown.hold(), async move {
+        let node = store.forwarder.find_node(Destination::UserLeader(user_of(&request.device)))?;
+        let response = store.forwarder.ask_node(node, request, |it| store.answer_here(it));
+        Ok(Box::new(response.await?) as Box<dyn Any + Send>)
+    })))
 }

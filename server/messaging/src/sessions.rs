@@ -6,6 +6,8 @@
 //!  revocations      ends the sessions of revoked logins and erased users
 //!  events           changes of sessions, for clients that watch them
 //!  gateway_events   new messages and ended sessions, for gateways that ask for them
+//!  connection_feed  the start and the end of each session, for the back end
+//!  sweep            releases the sessions of ended gateways
 //!  notices          what the store sends to gateways unasked
 //! ```
 

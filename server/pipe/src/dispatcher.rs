@@ -1,8 +1,8 @@
 //! Passes each line to the task that serves it.
 
-use std::{io, sync::Arc};
+use std::{collections::BTreeMap, io, sync::Arc};
 
-use switchboard_engine::{Directory, directory::Gateway};
+use switchboard_engine::{Directory, DirectoryError, directory::Gateway};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     task::{JoinSet, coop::unconstrained},
@@ -10,20 +10,23 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    calls,
     connection::{ConnectionQueues, OpenConnections, PipeConnection},
     inbox::TaskInbox,
     input::InputReads,
-    limits::{CALL_BYTES, CONNECTIONS_MAX, RELEASES_MAX, UNFINISHED_BYTES_MAX},
+    limits::{CALL_BYTES, CONNECTIONS_MAX, UNFINISHED_BYTES_MAX},
     output::PipeOutput,
     protocol::{
         LineParser, ParsedLine,
-        command::{PipeCommand, PipeLogin},
-        event::PipeEvent,
+        command::{DirectoryCall, PipeCommand, PipeLogin, PipeMessage},
+        event::{PipeCaller, PipeEvent, to_unix_ms},
     },
-    used_numbers::UsedNumbers,
     watch::{OpenWatches, PipeWatch, WatchLine},
 };
+
+/// The ranges of connection numbers that are remembered. A gateway with a counter needs few.
+const USED_RANGES_MAX: usize = 65_536;
+/// The releases in flight. At the end of the input, all connections close at once.
+const RELEASES_MAX: usize = 4_096;
 
 /// Dropping it aborts all tasks.
 pub(crate) struct LineDispatcher {
@@ -164,7 +167,7 @@ impl LineDispatcher {
                 let directory = self.directory.clone();
                 let output = self.output.clone();
                 self.tasks.spawn(async move {
-                    calls::answer(&directory, request, call, &output).await;
+                    answer_call(&directory, request, call, &output).await;
                     drop(memory);
                 });
             }
@@ -230,5 +233,113 @@ impl LineDispatcher {
             };
             self.tasks.spawn(watch.run());
         }
+    }
+}
+
+/// Makes a call that needs no connection, and writes its one answer.
+async fn answer_call(
+    directory: &Directory,
+    request: u64,
+    call: DirectoryCall,
+    output: &PipeOutput,
+) {
+    if let Err(error) = try_answer_call(directory, request, call, output).await {
+        output.push(&PipeEvent::failure(PipeCaller::Request(request), None, error.into()));
+    }
+}
+
+async fn try_answer_call(
+    directory: &Directory,
+    request: u64,
+    call: DirectoryCall,
+    output: &PipeOutput,
+) -> Result<(), DirectoryError> {
+    match call {
+        DirectoryCall::Send { from, message } => {
+            let PipeMessage { id, to, body, ttl } = message;
+            let caller = PipeCaller::Request(request);
+            let answer = match directory.send_with_ttl(from, id.number, to, body, ttl).await {
+                Ok(outcome) => PipeEvent::sent(caller, &id.text, outcome),
+                Err(error) => PipeEvent::failure(caller, Some(&id.text), error.into()),
+            };
+            output.push(&answer);
+        }
+        DirectoryCall::Locate { user } => {
+            let sessions = directory.locate(user).await?;
+            let sessions = sessions.iter().map(Into::into).collect();
+            output.push(&PipeEvent::Located { request, sessions });
+        }
+        DirectoryCall::Devices { user } => {
+            let devices = directory.devices(user).await?.iter().map(Into::into).collect();
+            output.push(&PipeEvent::Devices { request, devices });
+        }
+        DirectoryCall::Revoke { devices } => {
+            let revoked_at_ms = to_unix_ms(directory.revoke(devices).await?);
+            output.push(&PipeEvent::Revoked { request, revoked_at_ms });
+        }
+        DirectoryCall::RemoveDevice { device } => {
+            directory.remove_device(device).await?;
+            output.push(&PipeEvent::Done { request });
+        }
+        DirectoryCall::Erase { user } => {
+            directory.erase(user).await?;
+            output.push(&PipeEvent::Done { request });
+        }
+        DirectoryCall::SetPolicy { user, policy } => {
+            directory.set_policy(user, policy).await?;
+            output.push(&PipeEvent::Done { request });
+        }
+        DirectoryCall::SetSenderRule { user, sender, rule } => {
+            directory.set_sender_rule(user, sender, rule).await?;
+            output.push(&PipeEvent::Done { request });
+        }
+    }
+    Ok(())
+}
+
+/// Tells a connection that has ended from one that has never existed.
+///
+/// A set of numbers. At its limit, it also gains numbers that were not added, but it loses none.
+#[derive(Default)]
+struct UsedNumbers {
+    /// The last number of each range, by its first.
+    ranges: BTreeMap<u64, u64>,
+}
+
+impl UsedNumbers {
+    fn contains(&self, number: u64) -> bool {
+        self.ranges.range(..=number).next_back().is_some_and(|(_, last)| number <= *last)
+    }
+
+    fn insert(&mut self, number: u64) {
+        match self.ranges.range_mut(..=number).next_back() {
+            Some((_, last)) if number <= last.saturating_add(1) => *last = number.max(*last),
+            _ => _ = self.ranges.insert(number, number),
+        }
+        if self.ranges.len() > USED_RANGES_MAX
+            && let Some((first, _)) = self.ranges.pop_first()
+            && let Some((_, last)) = self.ranges.pop_first()
+        {
+            self.ranges.insert(first, last);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_counter_needs_one_range_and_scattered_numbers_stay_within_the_limit() {
+        let mut used = UsedNumbers::default();
+        (1..=100).for_each(|number| used.insert(number));
+        assert_eq!(used.ranges.len(), 1);
+        assert!(!used.contains(0) && !used.contains(101));
+
+        let mut scattered = (0..USED_RANGES_MAX as u64 + 10).map(|count| u64::MAX - 2 * count);
+        scattered.clone().for_each(|number| used.insert(number));
+        assert_eq!(used.ranges.len(), USED_RANGES_MAX);
+        assert!(scattered.all(|number| used.contains(number)));
+        assert!(!used.contains(u64::MAX - 1));
     }
 }

@@ -4,10 +4,12 @@ use std::{fs::File, io, thread};
 
 use tokio::sync::mpsc;
 
-use crate::{
-    descriptor,
-    limits::{READ_BYTES_MAX, READS_AHEAD_MAX},
-};
+use crate::descriptor;
+
+/// The size of one read from the input.
+const READ_BYTES_MAX: usize = 64 * 1024;
+/// The reads that wait to be parsed.
+const READS_AHEAD_MAX: usize = 128;
 
 /// The results of the reads. The channel closes at the end of the input.
 pub(crate) type InputReads = mpsc::Receiver<io::Result<Vec<u8>>>;

@@ -13,7 +13,6 @@
 
 #![forbid(unsafe_code)]
 
-mod calls;
 mod connection;
 mod descriptor;
 mod dispatcher;
@@ -23,7 +22,6 @@ pub mod limits;
 mod output;
 pub mod protocol;
 mod server;
-mod used_numbers;
 mod watch;
 
 pub use server::{PipeError, PipeServer};

@@ -3,8 +3,6 @@
 //! Adding a line never waits, so calls finish while the parent is busy writing. The sources of lines
 //! wait instead: deliveries at a small backlog, and the input at a large one.
 
-mod stall_detector;
-
 use std::{
     convert::Infallible,
     fs::File,
@@ -20,16 +18,19 @@ use std::{
 use tokio::sync::{Mutex, Notify};
 use tokio_util::sync::CancellationToken;
 
-use self::stall_detector::{OutputSample, StallDetector};
 use crate::{
     descriptor,
     inbox::TaskInbox,
-    limits::{
-        DELIVERY_BACKLOG_BYTES_MAX, OUTPUT_BACKLOG_BYTES_MAX, READER_CHECK_INTERVAL, STALL_CHECKS,
-        WRITE_BYTES_MAX,
-    },
+    limits::{DELIVERY_BACKLOG_BYTES_MAX, OUTPUT_BACKLOG_BYTES_MAX},
     protocol::event::PipeEvent,
 };
+
+/// The size of one write to the output. It is small so that the progress of a slow parent shows.
+const WRITE_BYTES_MAX: usize = 16 * 1024;
+/// The number of checks within the stall timeout.
+const STALL_CHECKS: u32 = 10;
+/// How often an idle child checks that its output is still open.
+const READER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 struct OutputBatch {
@@ -161,4 +162,72 @@ fn take_batch(batch: &mut OutputBatch) -> Poll<OutputBatch> {
         return Poll::Pending;
     }
     Poll::Ready(std::mem::take(batch))
+}
+
+#[derive(Clone, Copy, Default)]
+struct OutputSample {
+    /// All bytes that the kernel has taken so far.
+    written_bytes: u64,
+    /// The bytes that the kernel still holds; 0 if that is unknown.
+    unread_bytes: u64,
+    is_read_due: bool,
+}
+
+/// Decides whether the parent has stopped reading.
+///
+/// It counts samples instead of time. So a parent is not blamed for a pause of both processes, as
+/// after Ctrl-Z or in a sleeping laptop.
+#[derive(Default)]
+struct StallDetector {
+    last: OutputSample,
+    samples_without_read: u32,
+}
+
+impl StallDetector {
+    fn add(&mut self, sample: OutputSample) {
+        let new_bytes = sample.written_bytes - self.last.written_bytes;
+        let has_read = sample.unread_bytes < self.last.unread_bytes + new_bytes;
+        if self.last.is_read_due && sample.is_read_due && !has_read {
+            self.samples_without_read += 1;
+        } else {
+            self.samples_without_read = 0;
+        }
+        self.last = sample;
+    }
+
+    fn is_stalled(&self) -> bool {
+        self.samples_without_read >= STALL_CHECKS
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Both arguments are the growth from one sample to the next.
+    fn is_stalled(written_bytes: u64, unread_bytes: u64) -> bool {
+        let mut detector = StallDetector::default();
+        for count in 0..=u64::from(STALL_CHECKS) {
+            assert!(!detector.is_stalled());
+            detector.add(OutputSample {
+                written_bytes: count * written_bytes,
+                unread_bytes: count * unread_bytes,
+                is_read_due: true,
+            });
+        }
+        detector.is_stalled()
+    }
+
+    #[test]
+    fn a_slow_parent_is_not_stalled() {
+        assert!(!is_stalled(100, 99));
+        assert!(!is_stalled(1, 0));
+    }
+
+    #[test]
+    fn writes_that_only_fill_the_kernel_are_no_progress() {
+        assert!(is_stalled(100, 100));
+        assert!(is_stalled(100, 900));
+        assert!(is_stalled(0, 0));
+    }
 }

@@ -1,6 +1,5 @@
 //! The table of commands, and the checks that all of them pass. `commands/docs.txt` has their syntax.
 
-mod config;
 mod docs;
 mod expiries;
 mod fields;
@@ -11,7 +10,6 @@ mod scan;
 mod scripts;
 mod sorted_ranges;
 mod sorted_sets;
-mod string_parts;
 mod strings;
 mod subscriptions;
 mod transactions;
@@ -101,11 +99,11 @@ const COMMANDS: &[RespCommand] = &[
     ("incrby", 3, First, Write(|k, a| strings::add(k, &a[0], parse_number(&a[1])?))),
     ("decrby", 3, First, Write(|k, a| strings::subtract(k, &a[0], parse_number(&a[1])?))),
     ("incrbyfloat", 3, First, Write(|k, a| strings::add_float(k, &a[0], &a[1]))),
-    ("strlen", 2, First, Read(|k, a| string_parts::length(k, &a[0]))),
-    ("append", 3, First, Write(|k, a| string_parts::append(k, &a[0], &a[1]))),
-    ("getrange", 4, First, Read(string_parts::get_range)),
-    ("substr", 4, First, Read(string_parts::get_range)),
-    ("setrange", 4, First, Write(string_parts::set_range)),
+    ("strlen", 2, First, Read(|k, a| strings::length(k, &a[0]))),
+    ("append", 3, First, Write(|k, a| strings::append(k, &a[0], &a[1]))),
+    ("getrange", 4, First, Read(strings::get_range)),
+    ("substr", 4, First, Read(strings::get_range)),
+    ("setrange", 4, First, Write(strings::set_range)),
 
     ("del", -2, All, Write(keys::delete)),
     ("unlink", -2, All, Write(keys::delete)),
@@ -203,7 +201,7 @@ const COMMANDS: &[RespCommand] = &[
     ("time", 1, NoKey, Keyless(|s, _| info::tell_time(&mut s.plan), |k, _| Ok(info::format_time(k.source.read_time_us())))),
     ("role", 1, NoKey, Queued(|s, _| info::tell_role(&mut s.plan))),
     ("wait", 3, NoKey, Queued(|s, a| info::count_copies(&mut s.plan, a))),
-    ("config", -2, NoKey, Queued(|s, a| config::configure(&mut s.plan, a))),
+    ("config", -2, NoKey, Queued(|s, a| info::configure(&mut s.plan, a))),
     ("command", -1, NoKey, Queued(|s, a| describe_commands(&mut s.plan, a))),
     ("reset", 1, NoKey, Transaction(|s, _| s.reset())),
     ("quit", -1, NoKey, Transaction(|s, _| s.quit())),
@@ -388,7 +386,7 @@ fn describe_commands(plan: &mut CommandPlan, mut arguments: &[Bytes]) -> RespRes
         ("info", _) => Err(RespError::argument_count("command|info")),
         ("count", []) => plan.reply(&RespReply::Integer(COMMANDS.len() as i64)),
         ("list", []) => plan.reply_later(|| {
-            RespReply::Array(COMMANDS.iter().map(|(name, ..)| RespReply::text(name)).collect())
+            RespReply::Array(COMMANDS.iter().map(|(name, ..)| RespReply::text(*name)).collect())
         }),
         ("docs", names) if names.len() <= ITEMS_PER_BATCH_MAX => {
             let names = names.to_vec();

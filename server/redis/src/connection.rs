@@ -12,6 +12,7 @@ use std::{
     io,
     pin::{Pin, pin},
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use bytes::{BufMut as _, BytesMut};
@@ -29,9 +30,8 @@ use crate::{
     RespError, commands,
     fallback::open_pipeline,
     limits::{
-        RESP_BACKLOG_BYTES_MAX, RESP_BACKLOG_TIMEOUT, RESP_BUFFER_BYTES, RESP_BUFFER_STEP_BYTES,
-        RESP_GATHER_BYTES, RESP_GATHER_TIME, RESP_LOGIN_BYTES_MAX, RESP_LOGIN_TIMEOUT,
-        RESP_ORPHAN_TIME_MAX, RESP_QUEUE_ENTRIES_KEPT, RESP_READ_BYTES_MAX, RESP_REPLY_BYTES_MAX,
+        RESP_BACKLOG_BYTES_MAX, RESP_BACKLOG_TIMEOUT, RESP_BUFFER_BYTES, RESP_LOGIN_BYTES_MAX,
+        RESP_LOGIN_TIMEOUT, RESP_ORPHAN_TIME_MAX, RESP_QUEUE_ENTRIES_KEPT, RESP_REPLY_BYTES_MAX,
         RESP_STALL_TIMEOUT, VALUE_RESPONSE_BYTES,
     },
     parser::{ParsedCommand, RespParser},
@@ -41,6 +41,15 @@ use crate::{
     server::stats::ReplyOrigin,
     session::RespSession,
 };
+
+/// A connection executes what it has read after at most this many bytes.
+const RESP_READ_BYTES_MAX: usize = 64 << 10;
+/// The buffers of a connection are counted in steps of this size.
+const RESP_BUFFER_STEP_BYTES: usize = 16 << 10;
+/// While a pipeline goes from shard to shard, its replies leave once they have this many bytes.
+const RESP_GATHER_BYTES: usize = 4 << 10;
+/// Maximum time that a reply waits for more replies of its pipeline.
+const RESP_GATHER_TIME: Duration = Duration::from_millis(20);
 
 pub(crate) trait ClientSocket: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -204,7 +213,7 @@ impl RespConnection {
         }
     }
 
-    /// Returns true if it has stopped only for lack of room.
+    /// Moves finished replies to `output`. Returns true if `output` has had no room for all of them.
     fn take_replies(&mut self, context: &mut Context<'_>) -> bool {
         self.queue_planned_work();
         let bytes_max = RESP_REPLY_BYTES_MAX.min(self.output.len() + VALUE_RESPONSE_BYTES);
@@ -320,7 +329,9 @@ impl RespConnection {
             let room = RESP_READ_BYTES_MAX - piece.len();
             let read =
                 poll_read_buf(Pin::new(&mut self.socket), context, &mut (&mut piece).limit(room));
-            self.backlog.extend(Some(piece).filter(|piece| !piece.is_empty()));
+            if !piece.is_empty() {
+                self.backlog.push_back(piece);
+            }
             match ready!(read) {
                 Ok(0) => self.backlog.push_back(BytesMut::new()),
                 Ok(_) => self.has_progressed = true,
@@ -330,7 +341,7 @@ impl RespConnection {
         Poll::Pending
     }
 
-    /// The client may still be writing, and read only afterwards.
+    /// Writes the remaining replies. Also reads, because a client may finish writing before it reads.
     fn poll_last_replies(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.poll_write(context) {
             Poll::Pending => self.poll_backlog(context).map(Err),
@@ -364,17 +375,17 @@ impl RespConnection {
         self.has_progressed |= commands > 0 || read >= RESP_BUFFER_BYTES / 2;
         session.server().totals.commands.add(commands);
         session.server().totals.input_bytes.add(read);
-        if !session.is_logged_in() {
-            self.bytes_without_login += read;
-            if self.bytes_without_login > RESP_LOGIN_BYTES_MAX {
-                session.close_with(RespSession::no_login());
-            }
-        } else {
+        if session.is_logged_in() {
             self.bytes_without_login = 0;
+            return;
+        }
+        self.bytes_without_login += read;
+        if self.bytes_without_login > RESP_LOGIN_BYTES_MAX {
+            session.close_with(RespSession::no_login());
         }
     }
 
-    /// Returns their number.
+    /// Returns the number of commands that it has parsed.
     fn parse_commands(&mut self) -> usize {
         let server = self.session.server().clone();
         let mut reader = None;
@@ -408,7 +419,7 @@ impl RespConnection {
         count
     }
 
-    /// An idle connection stays, if it has logged in.
+    /// Fails if the client has stalled or has not logged in. An idle client does not count as stalled.
     fn check_stall(&mut self) -> io::Result<()> {
         let is_in_command = !self.input.is_empty() || self.parser.is_in_command();
         let waits_for_client =

@@ -7,7 +7,6 @@
 //! | 2 | the RDB version, little-endian |
 //! | 8 | the CRC-64 (Jones) of all that precedes it, little-endian |
 
-mod elements;
 mod packed;
 mod reader;
 #[cfg(test)]
@@ -17,7 +16,7 @@ use bytes::{BufMut as _, Bytes};
 use switchboard_engine::SortedSet;
 
 use self::{
-    elements::DumpElements,
+    packed::DumpElements,
     reader::{DumpReader, parse_score},
 };
 use crate::RespError;

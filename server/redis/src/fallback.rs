@@ -4,25 +4,25 @@
 //! executor: before `cluster upgrade`, and inside a program. A step is divided if it allows that, and
 //! its parts get another chance at the executors.
 
-pub(crate) mod array;
 mod draft;
 mod memory;
 mod plain;
-mod rename;
 
 use std::{future::poll_fn, sync::Arc};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
-use switchboard_engine::KeyRouting;
-use switchboard_node::{KeyPlacement, ValueCallError};
+use switchboard_engine::{Expiry, KeyRouting, ValueKey, ValueOperation, WriteValue};
+use switchboard_node::{KeyPlacement, StoreNode, ValueCallError};
+use switchboard_process::budget::{BudgetFull, Charge};
+use tokio::time::Instant;
 
-use self::array::ArrayBuilder;
 use crate::{
-    RespReply,
+    RespError, RespReply,
+    limits::{HOLD_MAX, RESP_BUFFER_BYTES},
     pipeline::CommandPipeline,
-    replies::{encode_error, encode_reply, split_array, take_line},
-    results::RespResult,
+    replies::{ReplyWriter, encode_error, encode_reply, split_array, take_line},
+    results::{CONTENDED, RespResult, build_copy, check_value_len, check_write, is_applied},
     server::{RespServer, StepOrder},
     step::{
         RespStep, Transaction,
@@ -86,7 +86,7 @@ async fn run_one(server: &Arc<RespServer>, step: &Arc<RespStep>) -> RespResult<B
             memory::check_room(&server.store.values, step).await?;
             server.totals.count_divided_step();
             if command.keys == KeyArguments::Two {
-                let reply = rename::rename(&server.store, step.list_names(), command.name).await?;
+                let reply = rename(&server.store, step.list_names(), command.name).await?;
                 return Ok(encode_reply(&reply, call.is_resp3));
             }
             Ok(run_key_by_key(server, call, *command, arguments).await)
@@ -200,4 +200,131 @@ async fn run_key_by_key(
         None if command.keys == KeyArguments::Pairs => encode_reply(&RespReply::OK, false),
         None => encode_reply(&RespReply::Integer(sum), false),
     }
+}
+
+/// Joins the replies to the parts of a command into an array, within the budget of all clients.
+pub(crate) struct ArrayBuilder<'a> {
+    server: &'a RespServer,
+    bytes: BytesMut,
+    charge: Charge,
+    /// The size with the items that were left out.
+    wanted_bytes: usize,
+    has_left_out: bool,
+}
+
+impl<'a> ArrayBuilder<'a> {
+    pub(crate) fn new(server: &'a RespServer, len: usize) -> Self {
+        let mut bytes = BytesMut::new();
+        ReplyWriter::resp2(&mut bytes).put_array_head(len);
+        let charge = Charge::new(&server.shared_account, 0);
+        Self { server, bytes, charge, wanted_bytes: 0, has_left_out: false }
+    }
+
+    /// An error stands for an item that has no room. Its command has run nevertheless.
+    pub(crate) fn push(&mut self, item: &[u8]) {
+        self.wanted_bytes += item.len();
+        if self.has_room_for(item) {
+            self.bytes.extend_from_slice(item);
+        } else {
+            self.has_left_out = true;
+            ReplyWriter::resp2(&mut self.bytes).put(&RespReply::Error(RespError::REPLY_TOO_LARGE));
+        }
+        self.charge.set_bytes(self.bytes.len());
+    }
+
+    fn has_room_for(&self, item: &[u8]) -> bool {
+        let is_short = item.len() <= RespError::REPLY_TOO_LARGE.text().len();
+        if is_short || self.wanted_bytes <= RESP_BUFFER_BYTES {
+            return true;
+        }
+        !self.has_left_out
+            && self.wanted_bytes <= self.server.reply_bytes_max()
+            && self.server.store.budget.has_room_for(item.len())
+    }
+
+    pub(crate) fn finish(self) -> Bytes {
+        self.bytes.freeze()
+    }
+
+    /// Finishes the reply to a command without effect. It is refused as a whole if an item is missing.
+    pub(crate) fn finish_read(self) -> Bytes {
+        if !self.has_left_out {
+            return self.finish();
+        }
+        let bytes_max = self.server.reply_bytes_max();
+        if self.wanted_bytes <= bytes_max {
+            return encode_error(RespError::new(format!("TRYAGAIN {BudgetFull}")));
+        }
+        encode_error(RespError::new(format!(
+            "ERR the reply is too large: it has {} bytes, and this node's memory allows \
+             {bytes_max}. Ask for fewer keys at once",
+            self.wanted_bytes
+        )))
+    }
+}
+
+/// `RENAME` and `RENAMENX` for keys that cannot be atomic together.
+async fn rename(store: &Arc<StoreNode>, keys: Vec<ValueKey>, command: &str) -> RespResult {
+    let [from, to] = keys.try_into().map_err(|_| RespError::SYNTAX)?;
+    let replaces = command == "rename";
+    let is_moved = move_value(store, from, to, replaces).await?;
+    Ok(if replaces { RespReply::OK } else { RespReply::Integer(is_moved.into()) })
+}
+
+/// With `Some(0)`, the value must not exist.
+fn expect_version(mut write: WriteValue, version: Option<u64>) -> WriteValue {
+    write.if_version = version;
+    write
+}
+
+/// Writes the new key, and then deletes the old one if it is unchanged. So a value is never lost.
+///
+/// If another client has removed the old key in between, a copy that only this call has written is taken
+/// back. Any other copy stays, and the call succeeds: it may be that client's result too.
+async fn move_value(
+    store: &Arc<StoreNode>,
+    from: ValueKey,
+    to: ValueKey,
+    replaces: bool,
+) -> RespResult<bool> {
+    let write = async |write| check_write(store.values.write_value(write).await);
+    let delete =
+        |key: &ValueKey| WriteValue::new(key.clone(), ValueOperation::DeleteRenamed, Expiry::Never);
+    store.values.check_format_supports_writes(&[&from, &to].map(delete)).await?;
+    let deadline = Instant::now() + HOLD_MAX;
+    // The version of the call's own copy, 0 before it has one, or `None` once it has replaced a value.
+    let mut own_version = Some(0);
+    let error = loop {
+        let value = match store.values.get_value(&from).await? {
+            Some(value) => value,
+            None if own_version.is_none() => return Ok(true),
+            None => break RespError::new("ERR no such key"),
+        };
+        if let Err(error) = check_value_len(value.data.len()) {
+            break error;
+        }
+        let expiry = match (value.expires_at_ms, store.replicas.is_cell()) {
+            (None, _) => Expiry::Never,
+            (Some(at_ms), false) => Expiry::AtMs(at_ms),
+            // The clock of another cell may be wrong.
+            (_, true) => Expiry::AfterMs(value.ttl_ms),
+        };
+        let version = value.version;
+        let put = WriteValue::new(to.clone(), build_copy(value)?, expiry);
+        let copied = write(expect_version(put.clone(), own_version)).await?;
+        own_version = own_version.and(is_applied(copied).then_some(copied.version));
+        if !is_applied(copied) && (!replaces || !is_applied(write(put).await?)) {
+            return Ok(false);
+        }
+        if is_applied(write(expect_version(delete(&from), Some(version))).await?) {
+            return Ok(true);
+        }
+        if Instant::now() >= deadline {
+            break CONTENDED;
+        }
+    };
+    if let Some(version @ 1..) = own_version {
+        write(expect_version(delete(&to), Some(version))).await?;
+    }
+    Err(error)
 }

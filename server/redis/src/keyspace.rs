@@ -8,11 +8,14 @@ use switchboard_node::{DataSelection, ValueView, data_len};
 
 use crate::{
     RespError,
-    limits::{RESP_DATABASES, RESP_REPLY_BYTES_MAX, SCRIPT_REFUSALS_MAX},
+    limits::{RESP_DATABASES, RESP_REPLY_BYTES_MAX},
     notices::{Notice, NoticeKind},
     replies::quote,
     results::{RespResult, check_value_len, check_write, decode_fields, expect_kind, is_applied},
 };
+
+/// The refused calls that are counted for the scripts of one step.
+const SCRIPT_REFUSALS_MAX: usize = 16;
 
 /// Ends a run whose result is not used.
 pub(crate) const INTERRUPTED: RespError = RespError::fixed("ERR the step was interrupted");

@@ -26,7 +26,6 @@ mod parser;
 mod pipeline;
 mod plan;
 mod replies;
-mod reply;
 mod results;
 mod server;
 mod session;
@@ -38,7 +37,7 @@ pub use self::{
     listener::RespListener,
     lua::{LuaScript, ScriptInput},
     parser::{ParsedCommand, RespParser, RespSyntaxError},
-    reply::{RespError, RespReply},
+    replies::{RespError, RespReply},
     server::{
         StepOrder,
         passwords::{RespPasswordError, RespPasswords},

@@ -10,7 +10,7 @@ pub(crate) use switchboard_node::limits::{
 
 // The Redis protocol
 
-/// Further connections are refused.
+/// Maximum number of connections. Further ones are refused.
 pub(crate) const RESP_CONNECTIONS_MAX: usize = 10_000;
 /// The connections also get at most the process's open files divided by this number.
 pub(crate) const RESP_FILES_DIVISOR: usize = 2;
@@ -31,20 +31,16 @@ pub(crate) const RESP_SKIPPED_BYTES_MAX: usize = 1 << 30;
 pub(crate) const RESP_LOGIN_BYTES_MAX: usize = 16 << 10;
 /// The usual size of a connection's buffers.
 pub(crate) const RESP_BUFFER_BYTES: usize = 16 << 10;
-/// A connection executes what it has read after at most this many bytes.
-pub(crate) const RESP_READ_BYTES_MAX: usize = 64 << 10;
 /// A connection executes nothing while this many bytes of replies wait for its client.
 pub(crate) const RESP_REPLY_BYTES_MAX: usize = 32 << 20;
-/// Meanwhile it keeps this many bytes of further commands.
+/// While its replies wait, a connection keeps this many bytes of further commands.
 pub(crate) const RESP_BACKLOG_BYTES_MAX: usize = 256 << 20;
-/// A client that fills both, and reads nothing for this time, gets an error.
+/// A client whose backlog is full, and that reads nothing for this time, gets an error.
 pub(crate) const RESP_BACKLOG_TIMEOUT: Duration = Duration::from_secs(5);
 /// A word or a forwarded reply of this size needs room in the budget of all clients.
 pub(crate) const RESP_LARGE_BYTES: usize = 64 << 10;
 /// How long such a word waits for room, before it is read nevertheless.
 pub(crate) const RESP_ROOM_WAIT_MAX: Duration = Duration::from_secs(60);
-/// The buffers of a connection are counted in steps of this size.
-pub(crate) const RESP_BUFFER_STEP_BYTES: usize = 16 << 10;
 /// For how long the commands of a client that has left still run.
 pub(crate) const RESP_ORPHAN_TIME_MAX: Duration = Duration::from_secs(10);
 /// A subscriber is dropped when more bytes of publications wait for it. They have room for both events
@@ -65,42 +61,23 @@ pub(crate) const RESP_RUNNING_SCRIPTS_MAX: usize = 32;
 /// The total length of a node's loaded scripts, and separately of those of `EVAL`. Above it, a load
 /// is refused, and `EVAL` forgets the scripts that were not used for longest.
 pub(crate) const RESP_SCRIPT_BYTES_MAX: usize = 64 << 20;
-/// A step that reads more runs on a thread of its own.
-pub(crate) const RESP_INLINE_BYTES_MAX: usize = 256 << 10;
-/// No executor takes a step that reads more. All that it has read stays in memory until its end.
-pub(crate) const RESP_STEP_READ_BYTES_MAX: usize = 64 << 20;
-/// Each use of a key counts as this many of those bytes.
-pub(crate) const RESP_INLINE_USE_BYTES: usize = 256;
 /// A connection is not read while this many of its commands wait for their replies.
 pub(crate) const RESP_QUEUE_ENTRIES_MAX: usize = 4_096;
-/// Nor while they have this many bytes.
+/// A connection is not read while its waiting commands have this many bytes.
 pub(crate) const RESP_QUEUE_BYTES_MAX: usize = 4 << 20;
 /// An idle connection keeps room for this many commands.
 pub(crate) const RESP_QUEUE_ENTRIES_KEPT: usize = 64;
 /// Maximum size of a request with several steps.
 pub(crate) const RESP_REQUEST_BYTES_MAX: usize = 256 << 10;
-/// A connection sends nothing while this many of its requests wait for their answers.
-pub(crate) const RESP_REQUESTS_IN_FLIGHT_MAX: usize = 32;
-/// While a pipeline goes from shard to shard, its replies leave once they have this many bytes.
-pub(crate) const RESP_GATHER_BYTES: usize = 4 << 10;
-/// Maximum time that a reply waits for more replies of its pipeline.
-pub(crate) const RESP_GATHER_TIME: Duration = Duration::from_millis(20);
-/// Maximum age at which a step is repeated. Later, its stored reply may have expired.
-pub(crate) const RESP_REPEAT_AGE_MAX: Duration =
-    Duration::from_millis(switchboard_engine::limits::VALUE_REPLY_LIFE_MS / 2);
 /// Maximum number of keys that a connection watches.
 pub(crate) const RESP_WATCHED_KEYS_MAX: usize = 16_384;
 /// The time for a TLS handshake, and then for the login.
 pub(crate) const RESP_LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// When a node goes out of service, its connections get this long for the replies that are due.
-pub(crate) const RESP_CLOSE_WAIT: Duration = Duration::from_secs(1);
 /// A client that neither finishes its command nor reads a reply is closed after once to twice this
 /// time.
 pub(crate) const RESP_STALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// After this idle time, the system asks whether the client's machine is still there.
 pub(crate) const RESP_KEEP_ALIVE: Duration = Duration::from_secs(120);
-/// How often the files of the certificate are checked for changes.
-pub(crate) const RESP_CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 // Refusals
 
@@ -110,25 +87,17 @@ pub(crate) const MADE_UP_NAMES_MAX: usize = 128;
 pub(crate) const MADE_UP_NAME_BYTES_MAX: usize = 32;
 /// The log names each command and cause at most once in this time.
 pub(crate) const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(600);
-/// The refused calls that are counted for the scripts of one step.
-pub(crate) const SCRIPT_REFUSALS_MAX: usize = 16;
 
 // Passwords
 
-/// The old and the new one.
+/// Maximum number of passwords: the old and the new one of a rotation.
 pub(crate) const RESP_PASSWORDS_MAX: usize = 2;
-/// How often the file of the passwords is checked for changes.
-pub(crate) const RESP_PASSWORD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// An address can try this many wrong passwords at once.
 pub(crate) const GUESSES_WITHOUT_WAIT: u32 = 10;
-/// After these, it can try one in this time.
+/// After those, an address can try one password in this time.
 pub(crate) const GUESS_INTERVAL: Duration = Duration::from_millis(200);
 /// A login that would have to wait longer is refused.
 pub(crate) const GUESS_WAIT_MAX: Duration = Duration::from_secs(4);
-/// The last wrong passwords of an address, which it can repeat without a wait.
-pub(crate) const REMEMBERED_GUESSES: usize = 4;
-/// The addresses whose guesses are counted apart.
-pub(crate) const GUESSING_ADDRESSES_MAX: usize = 1_024;
 
 const _: () = assert!(GUESS_WAIT_MAX.as_millis() < RESP_LOGIN_TIMEOUT.as_millis());
 
@@ -159,15 +128,10 @@ pub(crate) const BRIEF_SCRIPT_MEMORY_BYTES: usize = 4 << 20;
 pub(crate) const WASTED_LOOP_TIME_MAX: Duration = Duration::from_millis(20);
 pub(crate) const WASTED_LOOP_FACTOR: u32 = 10;
 pub(crate) const HASTY_SCRIPT_STEPS: usize = 2_000;
-/// After this time, a slow script lets the others have its core.
-pub(crate) const SLOW_SCRIPT_SLICE: Duration = Duration::from_millis(2);
 
 /// The steps between two checks of the limits. It is small because one instruction can copy or
 /// compare megabytes.
 pub(crate) const STEPS_PER_CHECK: usize = 100;
-
-/// The bytes that a library copies or searches in one step.
-pub(crate) const BYTES_PER_STEP: usize = 16;
 
 /// The nesting of a reply, of JSON, and of MessagePack that is read. It bounds the thread's stack.
 pub(crate) const MAX_NESTING: usize = 100;

@@ -1,6 +1,6 @@
 //! Accepts the connections of Redis clients.
 
-use std::{io, net::SocketAddr, sync::Arc};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use switchboard_node::StoreNode;
 use switchboard_process::{
@@ -18,10 +18,15 @@ use tokio_rustls::TlsAcceptor;
 use crate::{
     commands, connection, limits,
     server::{
-        RespServer, StepOrder, passwords::RespPasswords, socket::SharedSocket, stats::CommandStats,
+        RespServer, StepOrder, clients::SharedSocket, passwords::RespPasswords, stats::CommandStats,
     },
     session::RespSession,
 };
+
+/// When a node goes out of service, its connections get this long for the replies that are due.
+const RESP_CLOSE_WAIT: Duration = Duration::from_secs(1);
+/// How often the files of the certificate are checked for changes.
+const RESP_CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 const PORT_RULE: PortRule = PortRule {
     name: "Redis",
@@ -61,7 +66,7 @@ impl RespListener {
             tls = Some(
                 Arc::new(identity.server_config_with_tls12().map_err(io::Error::other)?).into(),
             );
-            let reload = identity.reload_on_change(limits::RESP_CERTIFICATE_CHECK_INTERVAL);
+            let reload = identity.reload_on_change(RESP_CERTIFICATE_CHECK_INTERVAL);
             store.shutdown.spawn(stop.clone().run_until_cancelled_owned(reload));
         }
         if let Some(passwords) = self.passwords.clone() {
@@ -163,7 +168,7 @@ async fn close_during_outages(server: Arc<RespServer>) {
     loop {
         server.store.health.wait_for_outage().await;
         server.clients.close_all();
-        sleep(limits::RESP_CLOSE_WAIT).await;
+        sleep(RESP_CLOSE_WAIT).await;
         server.clients.cut_closing();
     }
 }

@@ -1,14 +1,12 @@
 //! Runs the Lua scripts of `EVAL`, within limits, and without a trace of one run in the next.
 
-mod budget;
+pub(crate) mod budget;
 mod conversion;
 mod failure;
 mod interpreter;
 mod libraries;
 mod native;
 mod pattern;
-pub(crate) mod shares;
-mod shebang;
 #[cfg(test)]
 mod tests;
 
@@ -16,9 +14,13 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use self::budget::RunLimits;
-use self::interpreter::with_interpreter;
+use self::{budget::RunLimits, interpreter::with_interpreter};
 use crate::{RespError, RespReply, limits::BRIEF_SCRIPT_BYTES};
+
+/// The flags that Redis allows in the optional first line of a script, such as
+/// `#!lua flags=allow-oom`. Only the first has an effect here.
+const SHEBANG_FLAGS: [&str; 5] =
+    ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
 /// The source of a script, and its SHA-1.
 #[derive(Debug)]
@@ -60,7 +62,7 @@ impl LuaScript {
     /// Whether its first line has the flag `no-writes`. The caller of [`Self::run`] enforces that.
     #[must_use]
     pub fn is_read_only(&self) -> bool {
-        shebang::forbids_writes(&self.source)
+        has_no_writes_flag(&self.source)
     }
 
     /// Compiles the script. Blocks the thread.
@@ -103,13 +105,43 @@ impl LuaScript {
             return None;
         }
         let began_at = Instant::now();
-        let is_hasty = shares::has_wasted_its_share(began_at);
+        let is_hasty = budget::has_wasted_its_share(began_at);
         let limits = if is_hasty { RunLimits::HASTY } else { RunLimits::BRIEF };
         let result = with_interpreter(limits, |interpreter| interpreter.run(self, input, call));
         // A hasty run also gives up on sound scripts. Counting those would keep the loop hasty.
         if result.is_err() && !is_hasty {
-            shares::note_wasted_run(began_at.elapsed(), began_at);
+            budget::note_wasted_run(began_at.elapsed(), began_at);
         }
         result.ok()
     }
+}
+
+/// Returns the Lua code of `source`. The line break stays, so that lines keep their numbers.
+fn strip_shebang(source: &[u8]) -> Result<&[u8], RespError> {
+    if !source.starts_with(b"#!") {
+        return Ok(source);
+    }
+    let end =
+        memchr::memchr(b'\n', source).ok_or(RespError::fixed("ERR Invalid script shebang"))?;
+    let line = String::from_utf8_lossy(&source[..end]);
+    let refuse = |reason: &str, word: &str| Err(RespError::new(format!("ERR {reason}: {word}")));
+    let mut words = line.split_ascii_whitespace();
+    if let Some(engine) = words.next().filter(|engine| *engine != "#!lua") {
+        return refuse("Unexpected engine in script shebang", engine);
+    }
+    for option in words {
+        let Some(flags) = option.strip_prefix("flags=") else {
+            return refuse("Unknown lua shebang option", option);
+        };
+        if let Some(flag) = flags.split_terminator(',').find(|flag| !SHEBANG_FLAGS.contains(flag)) {
+            return refuse("Unexpected flag in script shebang", flag);
+        }
+    }
+    Ok(&source[end..])
+}
+
+fn has_no_writes_flag(source: &[u8]) -> bool {
+    let mut lines = source.split(|byte| *byte == b'\n');
+    let has_flag = |line| memchr::memmem::find(line, SHEBANG_FLAGS[0].as_bytes()).is_some();
+    source.starts_with(b"#!") && lines.next().is_some_and(has_flag)
 }

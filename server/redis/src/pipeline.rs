@@ -4,36 +4,35 @@
 //! answered in full, the leader refuses the later ones too. The pipeline then *rewinds*: it waits for
 //! all answers, and sends the rest again with the same tickets.
 
-mod follow_up;
 mod queue;
 mod requests;
-mod split_forecast;
 
 use std::{
+    collections::BTreeMap,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
     time::Duration,
 };
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures::{FutureExt as _, future::BoxFuture};
 use switchboard_api::limits::ITEMS_PER_BATCH_MAX;
-use switchboard_node::ValueCallError;
-use switchboard_node::limits::HOLD_PAUSE_MAX;
+use switchboard_engine::parse_integer;
+use switchboard_node::{ValueCallError, limits::HOLD_PAUSE_MAX};
 use switchboard_raft::executor::StepStop;
 use tokio::time::{Sleep, sleep};
 
 use self::{
-    follow_up::follow_notices,
     queue::{CommandQueue, QueueEntry},
     requests::SentRequests,
 };
 use crate::{
-    notices::Notice,
-    replies::encode_error,
+    RespReply,
+    notices::{Notice, NoticeKind},
+    replies::{ReplyWriter, encode_error, split_array},
     server::{RespServer, StepOrder},
-    step::RespStep,
+    step::{RespStep, Transaction},
 };
 
 /// Runs at least the first of some steps that no executor can take, and returns their replies.
@@ -225,4 +224,42 @@ impl CommandPipeline {
             ));
         }
     }
+}
+
+/// Acts on the notices that stand before the reply to a step, and returns the reply without them.
+/// Publications are among them only if no leader has sent them.
+async fn follow_notices(server: Arc<RespServer>, step: Arc<RespStep>, mut reply: Bytes) -> Bytes {
+    let (publications, mut notices): (Vec<_>, Vec<_>) =
+        Notice::take_all(&mut reply).into_iter().partition(Notice::is_publication);
+    if !publications.is_empty() {
+        let counts = server.publish(&publications).await;
+        notices.extend(publications.iter().zip(counts).map(|(it, count)| it.to_receivers(count)));
+    }
+    let mut receivers = BTreeMap::new();
+    for Notice { kind, subject, text } in notices {
+        if kind == NoticeKind::Refusal {
+            server.stats.count_in_script(&subject, &text);
+        } else {
+            receivers.insert((kind, subject), parse_integer(&text).unwrap_or(0));
+        }
+    }
+
+    // A `PUBLISH` in a transaction has answered 0, because its receivers were unknown.
+    let mut out = BytesMut::new();
+    let items = match &*step {
+        RespStep::Single(_) => vec![reply],
+        RespStep::Transaction(Transaction { calls, .. }) if reply.starts_with(b"*") => {
+            ReplyWriter::resp2(&mut out).put_array_head(calls.len());
+            split_array(reply, calls.len()).collect()
+        }
+        RespStep::Transaction(_) => return reply,
+    };
+    for (call, item) in step.calls().iter().zip(items) {
+        let channel = call.to_publication().map(|it| (it.receivers_kind(), it.subject));
+        match channel.and_then(|channel| receivers.get(&channel)) {
+            Some(count) => ReplyWriter::resp2(&mut out).put(&RespReply::Integer(*count)),
+            None => out.extend_from_slice(&item),
+        }
+    }
+    out.freeze()
 }

@@ -3,11 +3,8 @@
 pub(crate) mod channels;
 pub(crate) mod clients;
 pub(crate) mod passwords;
-pub(crate) mod socket;
 pub(crate) mod stats;
 
-mod guesses;
-mod refusals;
 mod script_cache;
 
 use std::{

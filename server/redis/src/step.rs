@@ -3,7 +3,6 @@
 pub(crate) mod batch;
 pub(crate) mod call;
 pub(crate) mod encoding;
-mod publications;
 
 use std::{collections::BTreeMap, sync::Arc};
 

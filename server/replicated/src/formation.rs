@@ -6,11 +6,13 @@
 //!  member:  check the directory ─▶ finish an interrupted founding, record a new address ─▶ ready
 //! ```
 
-use std::{convert::Infallible, sync::Arc};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use switchboard_admin::{
     Admin, StoreServer,
-    founding::{self, FoundingStep, PeerAnswer},
+    founding::{
+        self, FoundingStep, PeerAnswer, PeerConflict, check_id, check_listed, list_answered,
+    },
     limits::{FOUNDING_SURVEY_INTERVAL, FOUNDING_WARNING_INTERVAL},
 };
 use switchboard_api::v1::{IdentifyResponse, Member, NodeInfo};
@@ -18,11 +20,15 @@ use switchboard_engine::{FORMAT_OLDEST, FormatFeature, META_GROUP};
 use switchboard_node::Replicas;
 use tokio::{sync::watch, time::sleep};
 
-use crate::{
-    ClusterError, ClusterOptions, growth,
-    limits::{DISAGREEMENT_LINGER, STATE_CHECK_INTERVAL},
-    peers,
-};
+use crate::{ClusterError, ClusterOptions, growth};
+
+/// How long a new node that disagrees with a peer keeps answering, so that the peer notices too.
+const DISAGREEMENT_LINGER: Duration = Duration::from_secs(1);
+
+const _: () = assert!(DISAGREEMENT_LINGER.as_millis() > 5 * FOUNDING_SURVEY_INTERVAL.as_millis());
+
+/// How often a starting node checks its own state.
+const STATE_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(crate) struct Formation<'a> {
     server: &'a StoreServer,
@@ -63,7 +69,7 @@ impl<'a> Formation<'a> {
         }
         let own = self.admin().identity();
         let outsiders = self.ask(|peer| find_member(&own, peer.node_id).is_none()).await;
-        peers::check_directory(self.options, &own, &outsiders)?;
+        check_directory(self.options, &own, &outsiders)?;
         let has_moved = self.has_left_old_address(&own).await;
         let is_moving = || has_moved && self.find_old_address().is_some();
         let ready = async {
@@ -86,7 +92,7 @@ impl<'a> Formation<'a> {
         } else {
             let answers = self.ask(|_| true).await;
             let step = founding::check_new_node(&self.admin().identity(), &answers);
-            match step.map_err(|conflict| peers::explain_conflict(self.options, conflict)) {
+            match step.map_err(|conflict| explain_conflict(self.options, conflict)) {
                 Ok(FoundingStep::Wait(waiting_for)) => waiting_for,
                 Ok(FoundingStep::DiscardImport) => {
                     let discarded = self.replicas().raft().discard_import().await;
@@ -120,7 +126,7 @@ impl<'a> Formation<'a> {
             let members = self.ask(|peer| find_member(&own, peer.node_id).is_some()).await;
             // The others learn only step by step of a node that is being added.
             if !self.options.is_joining {
-                peers::check_member(self.options, &own, &members)?;
+                check_member(self.options, &own, &members)?;
             }
             let failure = if is_moving() {
                 let found = founding::list_answered(&members)
@@ -208,4 +214,70 @@ fn find_member(own: &IdentifyResponse, node_id: u64) -> Option<&Member> {
 
 fn to_peer(member: &Member) -> NodeInfo {
     NodeInfo { node_id: member.node_id, address: member.address.clone() }
+}
+
+/// Says what the program has to do about a conflict.
+fn explain_conflict(options: &ClusterOptions, conflict: PeerConflict) -> ClusterError {
+    let node_id = options.node_id;
+    let address = options.address();
+    match conflict {
+        PeerConflict::LostDisk => ClusterError::LostDisk { node_id, address },
+        PeerConflict::NotMember => ClusterError::NotMember { node_id, address },
+        PeerConflict::Disagreement { node_id, reason } => {
+            ClusterError::Disagreement { node_id, reason }
+        }
+    }
+}
+
+/// Checks that the options fit the cluster that the directory belongs to. `outsiders` are the peers
+/// that the directory does not know; they may have joined while this node was down.
+fn check_directory(
+    options: &ClusterOptions,
+    own: &IdentifyResponse,
+    outsiders: &[PeerAnswer],
+) -> Result<(), ClusterError> {
+    let node_id = own.node_id;
+    if own.members.is_empty() && options.peers.len() > 1 {
+        let reason = format!(
+            "{} holds a cluster of this node alone. Start it as its only peer, and add the others \
+             with `ClusterOptions::join` and `switchboard node add`",
+            options.dir.display()
+        );
+        return Err(ClusterError::Disagreement { node_id, reason });
+    }
+    if !own.members.is_empty() && check_listed(own, own).is_err() {
+        return Err(ClusterError::OtherNode { node_id, dir: options.dir.clone() });
+    }
+    list_answered(outsiders).try_for_each(|(_, other)| check_same_cluster(own, other))
+}
+
+/// Fails if so many members refuse this node that it can be in no majority. Fewer refusals are ignored.
+fn check_member(
+    options: &ClusterOptions,
+    own: &IdentifyResponse,
+    members: &[PeerAnswer],
+) -> Result<(), ClusterError> {
+    let check = |(peer, other): (&NodeInfo, &IdentifyResponse)| {
+        let explain = |conflict| explain_conflict(options, conflict);
+        check_id(peer, other).map_err(explain)?;
+        check_same_cluster(own, other)?;
+        if other.cluster_id.is_empty() { Ok(()) } else { check_listed(own, other).map_err(explain) }
+    };
+    let mut refusals: Vec<_> = list_answered(members).filter_map(|it| check(it).err()).collect();
+    let is_hopeless = 2 * refusals.len() >= own.members.len();
+    if is_hopeless && let Some(refusal) = refusals.pop() {
+        return Err(refusal);
+    }
+    Ok(())
+}
+
+fn check_same_cluster(
+    own: &IdentifyResponse,
+    other: &IdentifyResponse,
+) -> Result<(), ClusterError> {
+    if other.cluster_id.is_empty() || other.cluster_id == own.cluster_id {
+        return Ok(());
+    }
+    let reason = "its directory belongs to another cluster".to_owned();
+    Err(ClusterError::Disagreement { node_id: other.node_id, reason })
 }

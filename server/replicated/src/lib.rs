@@ -2,14 +2,10 @@
 #![forbid(unsafe_code)]
 
 mod backend;
-mod backup;
 mod error;
 mod formation;
 mod growth;
-mod limits;
-mod node_client;
 mod options;
-mod peers;
 mod store;
 mod supervisor;
 

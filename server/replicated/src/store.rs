@@ -2,11 +2,11 @@
 
 use std::{fmt, net::SocketAddr, ops::Deref, path::Path, sync::Arc, time::Duration};
 
+use switchboard_admin::backup_file::create_backup;
 use switchboard_engine::{AsyncValues, Directory};
 
 use crate::{
-    BackupFileError, ClusterError, ClusterOptions, backend::NodeBackend, backup,
-    supervisor::RunningNode,
+    BackupFileError, ClusterError, ClusterOptions, backend::NodeBackend, supervisor::RunningNode,
 };
 
 /// A store node inside this program. It has all calls of [`AsyncValues`], which must be made on a Tokio
@@ -58,7 +58,7 @@ impl ReplicatedStore {
     /// # Errors
     /// See [`BackupFileError`]. The file appears only when it is complete.
     pub async fn backup(&self, file: impl AsRef<Path>) -> Result<(), BackupFileError> {
-        backup::back_up(&self.running, file.as_ref()).await
+        back_up(&self.running, file.as_ref()).await
     }
 
     /// Where this node listens. The command line takes it as `--store`.
@@ -137,4 +137,15 @@ impl fmt::Debug for ReplicatedStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "ReplicatedStore({})", self.address())
     }
+}
+
+/// The backup is cancelled when the node stops, so that it does not keep the directory open.
+async fn back_up(running: &RunningNode, file: &Path) -> Result<(), BackupFileError> {
+    let stopped = || BackupFileError::Cluster { reason: running.explain_stop().to_string() };
+    let admin = running.admin.upgrade().ok_or_else(stopped)?;
+    let shutdown = running.node.upgrade().ok_or_else(stopped)?.shutdown.token();
+    let created = shutdown.run_until_cancelled(create_backup(&*admin, file)).await;
+    created.ok_or_else(stopped)??;
+    admin.record_backup("the program of this node", false);
+    Ok(())
 }

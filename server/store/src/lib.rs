@@ -19,7 +19,6 @@ pub mod limits;
 mod node_metrics;
 mod operator_routes;
 mod start;
-mod view_metrics;
 
 pub use config::{DefaultPolicy, LimitsConfig, RespOrder, StoreConfig};
 pub use start::{Environment, start, start_with};

@@ -4,7 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::join;
 use metrics::{counter, describe_counter, describe_gauge, describe_histogram, gauge};
-use switchboard_admin::Admin;
+use parking_lot::Mutex;
+use switchboard_admin::{
+    Admin,
+    view::{ClusterProblem, Severity, find_problems, summary::StoreSummary},
+};
 use switchboard_node::{NodeValues, Replicas};
 use switchboard_process::{
     Readiness,
@@ -12,7 +16,7 @@ use switchboard_process::{
 };
 use switchboard_raft::Group;
 
-use crate::limits::METRICS_TRAFFIC_SECONDS;
+use crate::limits::{METRICS_TRAFFIC_SECONDS, METRICS_VIEW_INTERVAL};
 
 const COUNTERS: &[(&str, &str)] = &[
     (
@@ -252,4 +256,50 @@ fn report_replica(shard: &str, group: &Group) {
     set("switchboard_store_checkpoint_index", raft.checkpoint.map_or(0, |id| id.index));
     set("switchboard_store_term", raft.term);
     set("switchboard_store_voters", raft.voters.len() as u64);
+}
+
+/// Reports the view of the cluster. Only one node does, so that the cluster is asked only once.
+/// Does not return.
+pub(crate) async fn report_view(admin: Arc<Admin>) {
+    let latest = Arc::new(Mutex::new(None));
+    let scraped = latest.clone();
+    let report = report_at_scrapes(move || {
+        if let Some((store, problems)) = &*scraped.lock() {
+            set_gauges(store, Vec::as_slice(problems));
+        }
+    });
+    let collect = async {
+        loop {
+            tokio::time::sleep(METRICS_VIEW_INTERVAL).await;
+            let mut figures = None;
+            if admin.history_keeper.is_spokesman() {
+                let view = admin.collect_view().await;
+                figures = Some((view.store.clone(), find_problems(&view)));
+            }
+            *latest.lock() = figures;
+        }
+    };
+    tokio::join!(report, collect);
+}
+
+fn set_gauges(store: &StoreSummary, problems: &[ClusterProblem]) {
+    describe_gauge!("switchboard_cluster_problems", "Problems of the cluster, by severity.");
+    for (severity, label) in [
+        (Severity::Critical, "critical"),
+        (Severity::Warning, "warning"),
+        (Severity::Notice, "notice"),
+    ] {
+        let count = problems.iter().filter(|problem| problem.severity == severity).count();
+        gauge!("switchboard_cluster_problems", "severity" => label).set(count as f64);
+    }
+    describe_gauge!("switchboard_cluster_failing", "1 while `cluster status` fails.");
+    let is_failing = problems.iter().any(|problem| problem.is_failure);
+    gauge!("switchboard_cluster_failing").set(u8::from(is_failing));
+    if let Some(at_ms) = store.last_backup_ms {
+        describe_gauge!(
+            "switchboard_cluster_last_backup_timestamp_seconds",
+            "When the newest complete backup was made, in Unix seconds."
+        );
+        gauge!("switchboard_cluster_last_backup_timestamp_seconds").set(at_ms as f64 / 1e3);
+    }
 }

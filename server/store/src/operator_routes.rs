@@ -1,10 +1,7 @@
 //! The operators' routes of the HTTP API, which the console uses too.
 
 mod actions;
-mod audit;
-mod cluster;
 mod keys;
-mod mailboxes;
 mod overview;
 mod plans;
 #[cfg(test)]
@@ -14,16 +11,19 @@ use std::sync::Arc;
 
 use axum::http::Method;
 use futures::FutureExt as _;
-use switchboard_admin::Admin;
-use switchboard_http::{BoundRoute, Route};
-use switchboard_node::Scope;
+use serde_json::{Value, json};
+use switchboard_admin::{Admin, errors, to_audit_record};
+use switchboard_api::v1;
+use switchboard_http::{ApiCaller, BoundRoute, Route};
+use switchboard_node::{EventKind, Scope};
+use tonic::Status;
 
 static ROUTES: [Route<Admin>; 8] = [
     Route {
         method: Method::GET,
         path: "/v1/cluster",
         scope: Scope::ReadCluster,
-        answer: |admin, _| cluster::describe(admin).boxed(),
+        answer: |admin, _| overview::describe_health(admin).boxed(),
     },
     Route {
         method: Method::GET,
@@ -35,7 +35,7 @@ static ROUTES: [Route<Admin>; 8] = [
         method: Method::GET,
         path: "/v1/cluster/mailboxes",
         scope: Scope::ReadUsers,
-        answer: |admin, _| mailboxes::list_deepest(admin).boxed(),
+        answer: |admin, _| overview::list_deepest_mailboxes(admin).boxed(),
     },
     Route {
         method: Method::POST,
@@ -72,4 +72,36 @@ static ROUTES: [Route<Admin>; 8] = [
 /// Returns the routes, for the router of the node.
 pub(crate) fn bind_routes(admin: &Arc<Admin>) -> Vec<BoundRoute> {
     ROUTES.iter().map(|route| route.bind(admin)).collect()
+}
+
+/// Carries out an action and records how it has ended. Returns its result with the record.
+async fn run_audited<T: Send + 'static>(
+    admin: &Arc<Admin>,
+    caller: ApiCaller,
+    summary: String,
+    action: impl Future<Output = Result<T, Status>> + Send + 'static,
+) -> Result<(T, v1::AuditRecord), Status> {
+    let admin = admin.clone();
+    let mut event = EventKind::Console.event(summary).by(caller.name(&admin.replicas)).warning();
+    event.api_key_id = caller.key_id().unwrap_or_default();
+    let call = admin.shutdown.hold();
+    // A task of its own, so that the record is written even if the client disconnects.
+    let audited = tokio::spawn(async move {
+        let _call = call;
+        let result = action.await;
+        event.error = result.as_ref().err().map(|e| e.message().to_owned()).unwrap_or_default();
+        let record = to_audit_record(admin.history.record(event));
+        Ok((result?, record))
+    });
+    audited.await.map_err(|error| errors::internal(error.to_string()))?
+}
+
+fn audit_json(record: &v1::AuditRecord) -> Value {
+    json!({
+        "at_ms": record.at_ms,
+        "node": record.node_id,
+        "caller": record.caller,
+        "summary": record.summary,
+        "error": Some(&record.error).filter(|error| !error.is_empty()),
+    })
 }

@@ -30,9 +30,8 @@ use crate::{
     console,
     formation::ClusterFounder,
     limits,
-    node_metrics::report_metrics,
+    node_metrics::{report_metrics, report_view},
     operator_routes,
-    view_metrics::report_view,
 };
 
 /// The clock and the disk that a store uses, and extra HTTP routes to serve. Tests and simulations

@@ -71,57 +71,55 @@ impl ReplyPart {
     }
 }
 
-impl ClientCore {
-    pub(crate) async fn locate(&self, users: &[&[u8]], read: Read) -> LocatedView {
-        let routes = self.routes();
-        let mut calls = Vec::new();
-        for NodeBatch { node, positions, .. } in split_by_node(&routes, users.to_vec(), 0, |it| it)
-        {
-            calls.push(self.locate_at_replicas(&routes, node, users, positions, read));
-        }
-        let mut view = LocatedView { replies: Vec::new(), places: vec![(0, 0); users.len()] };
-        for part in join_all(calls).await.into_iter().flatten() {
-            for (offset, position) in part.positions.iter().enumerate() {
-                view.places[*position] = (view.replies.len(), part.start + offset);
-            }
-            view.replies.push(part.reply);
-        }
-        view
+pub(crate) async fn locate_users(core: &ClientCore, users: &[&[u8]], read: Read) -> LocatedView {
+    let routes = core.routes();
+    let mut calls = Vec::new();
+    let batches = split_by_node(&routes, users.to_vec(), 0, |user| user);
+    for NodeBatch { node, positions, .. } in batches {
+        calls.push(locate_at_replicas(core, &routes, node, users, positions, read));
     }
+    let mut view = LocatedView { replies: Vec::new(), places: vec![(0, 0); users.len()] };
+    for part in join_all(calls).await.into_iter().flatten() {
+        for (offset, position) in part.positions.iter().enumerate() {
+            view.places[*position] = (view.replies.len(), part.start + offset);
+        }
+        view.replies.push(part.reply);
+    }
+    view
+}
 
-    /// Any replica may answer a LOCAL read, so the users that `first` leaves unanswered go to each
-    /// other node in turn. A later part of the result replaces an earlier one.
-    async fn locate_at_replicas(
-        &self,
-        routes: &ShardRoutes,
-        first: Arc<NodeClient>,
-        users: &[&[u8]],
-        mut positions: Vec<usize>,
-        read: Read,
-    ) -> Vec<ReplyPart> {
-        if read != Read::Local || routes.is_single() {
-            return vec![locate_at_node(&first, users, positions, read).await];
-        }
-        let called_at = Instant::now();
-        let mut parts = Vec::new();
-        for node in [&first].into_iter().chain(routes.others(&first)) {
-            let time_left = self.options.deadline.saturating_sub(called_at.elapsed());
-            let attempt = locate_at_node(node, users, positions.clone(), read);
-            let part = match timeout(time_left.min(self.attempt_timeout()), attempt).await {
-                Ok(part) => part,
-                Err(_) => {
-                    node.health.avoid_and_refresh_shard_map();
-                    ReplyPart::failed(ItemStatus::Unavailable, positions)
-                }
-            };
-            positions = part.unavailable_positions();
-            parts.push(part);
-            if positions.is_empty() || called_at.elapsed() >= self.options.deadline {
-                break;
-            }
-        }
-        parts
+/// Any replica may answer a LOCAL read, so the users that `first` leaves unanswered go to each
+/// other node in turn. A later part of the result replaces an earlier one.
+async fn locate_at_replicas(
+    core: &ClientCore,
+    routes: &ShardRoutes,
+    first: Arc<NodeClient>,
+    users: &[&[u8]],
+    mut positions: Vec<usize>,
+    read: Read,
+) -> Vec<ReplyPart> {
+    if read != Read::Local || routes.is_single() {
+        return vec![locate_at_node(&first, users, positions, read).await];
     }
+    let called_at = Instant::now();
+    let mut parts = Vec::new();
+    for node in [&first].into_iter().chain(routes.others(&first)) {
+        let time_left = core.options.deadline.saturating_sub(called_at.elapsed());
+        let attempt = locate_at_node(node, users, positions.clone(), read);
+        let part = match timeout(time_left.min(core.attempt_timeout()), attempt).await {
+            Ok(part) => part,
+            Err(_) => {
+                node.health.avoid_and_refresh_shard_map();
+                ReplyPart::failed(ItemStatus::Unavailable, positions)
+            }
+        };
+        positions = part.unavailable_positions();
+        parts.push(part);
+        if positions.is_empty() || called_at.elapsed() >= core.options.deadline {
+            break;
+        }
+    }
+    parts
 }
 
 async fn locate_at_node(

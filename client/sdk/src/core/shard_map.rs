@@ -1,6 +1,7 @@
 //! Keeps the shard map up to date.
 
 use std::{
+    collections::HashMap,
     hash::{BuildHasher as _, RandomState},
     sync::{
         Arc,
@@ -19,17 +20,29 @@ use crate::{
     nodes::{NodeClient, OtherCell, ShardRoutes},
 };
 
-impl ClientCore {
+/// The state of the one task that changes the routes of a client.
+pub(super) struct ShardMapWatcher {
+    core: Arc<ClientCore>,
+    /// The seeds and the nodes of the shard map, by address, so that a new map keeps existing
+    /// connections.
+    nodes: HashMap<String, Arc<NodeClient>>,
+    cells: KnownCells,
+}
+
+impl ShardMapWatcher {
+    pub(super) fn new(core: Arc<ClientCore>, seeds: HashMap<String, Arc<NodeClient>>) -> Self {
+        Self { core, nodes: seeds, cells: KnownCells::default() }
+    }
+
     /// Watches the shard map on one node, and moves to the next node when the watch ends. Never
     /// returns.
-    pub(super) async fn keep_shard_map_current(&self) {
-        let mut backoff = self.backoff();
-        let mut cells = KnownCells::default();
+    pub(super) async fn run(&mut self) {
+        let mut backoff = self.core.backoff();
         for attempt in 0.. {
-            let node = self.routes().any(attempt).clone();
-            match self.watch_shard_map(&node, &mut cells).await {
-                Ok(received) => {
-                    if received {
+            let node = self.core.routes().any(attempt).clone();
+            match self.watch_at(&node).await {
+                Ok(has_received) => {
+                    if has_received {
                         backoff.reset();
                     }
                 }
@@ -42,41 +55,33 @@ impl ClientCore {
     }
 
     /// Watches until the stream ends or a refresh is requested. Returns whether a map was received.
-    async fn watch_shard_map(
-        &self,
-        node: &NodeClient,
-        cells: &mut KnownCells,
-    ) -> Result<bool, Status> {
+    async fn watch_at(&mut self, node: &NodeClient) -> Result<bool, Status> {
         let mut cluster = node.cluster();
         let opening = cluster.watch_shard_map(WatchShardMapRequest {});
-        let Ok(opened) = timeout(self.options.connect_timeout, opening).await else {
+        let Ok(opened) = timeout(self.core.options.connect_timeout, opening).await else {
             node.health.avoid();
             return Err(Status::deadline_exceeded("no answer to WatchShardMap"));
         };
         let mut stream = opened?.into_inner();
-        let mut received = false;
+        let mut has_received = false;
         loop {
-            tokio::select! {
-                message = stream.message() => match message? {
-                    Some(response) => {
-                        if let Some(map) = response.map {
-                            // A node without a cluster may wait for an operator, as after the loss
-                            // of its disk. Another node may have the map.
-                            if map.shards == 0 && self.seeds.len() > 1 {
-                                return Ok(received);
-                            }
-                            received = true;
-                            self.adopt_shard_map(map, node, cells);
-                        }
-                    }
-                    None => return Ok(received),
-                },
-                () = self.refresh.notified(), if received => return Ok(received),
+            let message = tokio::select! {
+                message = stream.message() => message?,
+                () = self.core.refresh.notified(), if has_received => return Ok(true),
+            };
+            let Some(response) = message else { return Ok(has_received) };
+            let Some(map) = response.map else { continue };
+            // A node without a cluster may wait for an operator, as after the loss of its disk.
+            // Another node may have the map.
+            if map.shards == 0 && self.core.seeds.len() > 1 {
+                return Ok(has_received);
             }
+            has_received = true;
+            self.adopt(map, node);
         }
     }
 
-    fn adopt_shard_map(&self, map: ShardMapResponse, source: &NodeClient, cells: &mut KnownCells) {
+    fn adopt(&mut self, map: ShardMapResponse, source: &NodeClient) {
         if map.shards == 0 {
             // The node has not joined a cluster yet.
             return;
@@ -85,45 +90,43 @@ impl ClientCore {
             warn!(shards = map.shards, "shard map ignored: shard count is not a power of two");
             return;
         }
-        let mut nodes = self.nodes.lock();
-        let mut routes = ShardRoutes::new(&map, &self.seeds, |address| {
-            if let Some(node) = nodes.get(address) {
-                return Some(node.clone());
-            }
-            if self.options.own_node.is_some() {
-                return None;
-            }
-            match NodeClient::new(
-                address,
-                Lane::HOME,
-                &self.options,
-                self.refresh.clone(),
-                &self.stop,
-            ) {
-                Ok(node) => {
-                    let node = Arc::new(node);
-                    nodes.insert(address.to_owned(), node.clone());
-                    Some(node)
-                }
-                Err(error) => {
-                    warn!(address, %error, "node of the shard map ignored: invalid address");
-                    None
-                }
-            }
-        });
+        let core = self.core.clone();
+        let mut routes =
+            ShardRoutes::new(&map, &core.seeds, |address| self.find_or_add_node(address));
         routes.avoid_for_unknown_leaders(&map, source);
-        let seeds = &self.seeds;
-        nodes.retain(|address, _| {
+        self.nodes.retain(|address, _| {
             map.nodes.iter().any(|info| info.address == *address)
-                || seeds.iter().any(|seed| seed.health.address() == address)
+                || core.seeds.iter().any(|seed| seed.health.address() == address)
         });
-        drop(nodes);
         for route in &map.other_cells {
-            cells.add_to(&mut routes, route, self);
+            self.cells.add_to(&mut routes, route, &core);
         }
-        self.has_other_cells.store(routes.has_other_cells(), Ordering::Relaxed);
-        self.routes.store(Arc::new(routes));
-        self.shard_map.send_replace(Some(map));
+        core.has_other_cells.store(routes.has_other_cells(), Ordering::Relaxed);
+        core.routes.store(Arc::new(routes));
+        core.shard_map.send_replace(Some(map));
+    }
+
+    /// Returns `None` for an invalid address. A client inside a node adds no other node.
+    fn find_or_add_node(&mut self, address: &str) -> Option<Arc<NodeClient>> {
+        if let Some(node) = self.nodes.get(address) {
+            return Some(node.clone());
+        }
+        let core = &self.core;
+        if core.options.own_node.is_some() {
+            return None;
+        }
+        let refresh = core.refresh.clone();
+        match NodeClient::new(address, Lane::HOME, &core.options, refresh, &core.stop) {
+            Ok(node) => {
+                let node = Arc::new(node);
+                self.nodes.insert(address.to_owned(), node.clone());
+                Some(node)
+            }
+            Err(error) => {
+                warn!(address, %error, "node of the shard map ignored: invalid address");
+                None
+            }
+        }
     }
 }
 
@@ -140,29 +143,37 @@ struct KnownCells(Vec<KnownCell>);
 impl KnownCells {
     /// Adds a cell to `routes`. The cell keeps its lane and its connections.
     fn add_to(&mut self, routes: &mut ShardRoutes, route: &CellRoute, core: &ClientCore) {
-        let index = self.0.iter().position(|it| it.name == route.name).unwrap_or_else(|| {
-            // A random node, so that the nodes share the work of forwarding.
-            let first = RandomState::new().hash_one(&route.name) as usize % routes.nodes().len();
-            let name = route.name.clone();
-            let current = Arc::new(first.into());
-            self.0.push(KnownCell { name, nodes: Vec::new(), current });
-            self.0.len() - 1
-        });
-        let known = &mut self.0[index];
+        let index = self.find_or_add(&route.name, routes.nodes().len());
+        let cell = &mut self.0[index];
         let lane = Lane::other(index);
-        let in_lane = |home: &Arc<NodeClient>| {
-            let address = home.health.address();
-            known.nodes.iter().find(|it| it.health.address() == address).cloned().or_else(|| {
-                // A failure in this lane says nothing about leaders, so it asks for no shard map.
-                let node =
-                    NodeClient::new(address, lane, &core.options, Arc::default(), &core.stop);
-                node.ok().map(Arc::new)
-            })
-        };
-        // No node is left out, because the home lane has accepted the same addresses.
-        known.nodes = routes.nodes().iter().filter_map(in_lane).collect();
-        let nodes = known.nodes.clone();
-        let current = known.current.clone();
+        let mut nodes = Vec::new();
+        for home_node in routes.nodes() {
+            let address = home_node.health.address();
+            if let Some(node) = cell.nodes.iter().find(|node| node.health.address() == address) {
+                nodes.push(node.clone());
+                continue;
+            }
+            // A failure in this lane says nothing about leaders, so it asks for no shard map.
+            let refresh = Arc::default();
+            // This cannot fail, because the home lane has accepted the same address.
+            if let Ok(node) = NodeClient::new(address, lane, &core.options, refresh, &core.stop) {
+                nodes.push(Arc::new(node));
+            }
+        }
+        cell.nodes = nodes.clone();
+        let current = cell.current.clone();
         routes.add_cell(OtherCell { route: Arc::new(route.clone()), lane, nodes, current });
+    }
+
+    /// Returns the index of the cell.
+    fn find_or_add(&mut self, name: &str, node_count: usize) -> usize {
+        if let Some(index) = self.0.iter().position(|cell| cell.name == name) {
+            return index;
+        }
+        // A random node, so that the nodes share the work of forwarding.
+        let first = RandomState::new().hash_one(name) as usize % node_count;
+        let current = Arc::new(AtomicUsize::new(first));
+        self.0.push(KnownCell { name: name.to_owned(), nodes: Vec::new(), current });
+        self.0.len() - 1
     }
 }

@@ -15,8 +15,11 @@ use tokio::{sync::SetOnce, time::Instant};
 
 use crate::{
     Error, error,
-    limits::{COALESCED_BYTES_MAX, ITEM_OVERHEAD_BYTES, QUEUE_BYTES_MAX},
+    limits::{COALESCED_BYTES_MAX, QUEUE_BYTES_MAX},
 };
+
+/// Bytes counted for each item in addition to its variable parts.
+const ITEM_OVERHEAD_BYTES: usize = 96;
 
 /// The size of one call, or of several together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -32,12 +32,11 @@ use tonic::{Status, client::Grpc, transport::Channel};
 use tracing::debug;
 
 use super::{CallQueue, batches::BatchList};
-use crate::{
-    Error,
-    holding::held_for,
-    limits::{NODE_AVOIDED_FOR, REQUESTS_IN_FLIGHT_MAX},
-    observed_health::ObservedHealth,
-};
+use crate::{Error, holding::held_for, limits::NODE_AVOIDED_FOR, observed_health::ObservedHealth};
+
+/// Requests of one stream in flight. At this limit, further items wait in the queue, and are
+/// later coalesced into larger requests.
+const REQUESTS_IN_FLIGHT_MAX: usize = 64;
 
 /// Keeps a client with a very short deadline from checking its queues all the time.
 const EXPIRY_PAUSE_MIN: Duration = Duration::from_millis(20);

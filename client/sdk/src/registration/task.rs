@@ -21,15 +21,23 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 use tracing::{debug, info, warn};
 
-use super::{Lease, LeaseState, Load, lease_clock::LeaseClock, process_name::ProcessName};
+use super::{Lease, LeaseState, Load, ProcessName, lease_clock::LeaseClock};
 use crate::{
     Error,
     core::{ClientCore, RetryPolicy},
     error,
     holding::held_for,
-    limits::{CLOCK_DIFFERENCE_MS_MAX, HOLD_MAX, KEEP_ALIVES_IN_FLIGHT_MAX, REGISTER_QUIET_MAX},
+    limits::HOLD_MAX,
     nodes::NodeClient,
 };
+
+/// KeepAlive requests in flight.
+const KEEP_ALIVES_IN_FLIGHT_MAX: usize = 32;
+/// A process raises an alarm if it has tried to register for this long without success.
+const REGISTER_QUIET_MAX: Duration = Duration::from_secs(3);
+/// How far the clock of a process may differ from the store's without an alarm. Lease renewals are
+/// answered in less time than this, so a slow answer is not mistaken for a wrong clock.
+const CLOCK_DIFFERENCE_MS_MAX: u64 = 5_000;
 
 pub(super) struct RegistrationTask {
     pub(super) core: Arc<ClientCore>,

@@ -87,7 +87,8 @@ impl RemoteGateway {
             }
         };
         let claimed = pending.attempt(SessionClaim { gateway_id, incarnation, item }).await?;
-        // The leader has not heard of the registration yet, or the gateway not of its end.
+        // Either the leader has not applied the registration yet, or the incarnation has ended and the
+        // gateway does not know it yet.
         if !claimed.is_overtaken && check_answered(claimed.status())? == ItemStatus::UnknownGateway
         {
             return Err(no_lease());
@@ -95,7 +96,7 @@ impl RemoteGateway {
         Ok(((gateway_id, incarnation), claimed))
     }
 
-    /// Goes on through any outage. After the end of the incarnation, the store hides the session.
+    /// Retries until the store answers or the incarnation ends. The store then hides the session.
     async fn release_session(mut self, session: Session) -> Result<(), DirectoryError> {
         let calls = self.store.calls_for(&session.device.user);
         let held = Some((session.gateway_id, session.incarnation));

@@ -45,7 +45,10 @@ use tonic::{Code, Status};
 
 use self::{look_up_queue::LookUpJob, old_node::OldNodeWatch, table::PresenceTable};
 use super::{connector::StoreConnector, look_ups::NamedSession};
-use crate::{Error, error, limits::WATCH_LOOK_UP_PAUSE, nodes::NodeClient};
+use crate::{Error, error, nodes::NodeClient};
+
+/// The pause before a failed look-up of a watched user is repeated.
+const WATCH_LOOK_UP_PAUSE: Duration = Duration::from_millis(250);
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(PRESENCE_HEARTBEAT_MS);
 
@@ -121,7 +124,7 @@ struct SharedPresence {
 }
 
 impl SharedPresence {
-    /// Wakes those whom `change` concerns, after the table's lock is released.
+    /// Changes the table. Then wakes the affected watches and the look-ups, without holding the lock.
     fn change_table<T>(&self, change: impl FnOnce(&mut PresenceTable) -> T) -> T {
         let (result, marked, has_look_ups) = self.table.with_queue(|table| {
             let result = change(table);

@@ -5,7 +5,7 @@
 //! format. That node stops when it applies the change, and does not start again with the old
 //! release.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use switchboard_api::v1::{self, StatusResponse};
 use switchboard_engine::{Command, Formats, RaiseFormat};
@@ -16,6 +16,9 @@ use tonic::{Code, Status};
 
 use super::read_points::ReadPoints;
 use crate::{errors, inspection::status::NodeStatuses, limits};
+
+/// How long `cluster init` and `cluster upgrade` wait for all nodes to apply a new format.
+const FORMAT_APPLY_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// Raises the format that the cluster writes.
 pub(crate) struct Upgrades {
@@ -64,7 +67,7 @@ impl Upgrades {
                 sleep(limits::READ_POINT_PAUSE).await;
             }
         };
-        if timeout(limits::FORMAT_APPLY_WAIT_MAX, applied).await.is_err() {
+        if timeout(FORMAT_APPLY_WAIT_MAX, applied).await.is_err() {
             tracing::warn!(format, "a node has not applied the new format yet");
         }
     }

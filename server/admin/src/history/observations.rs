@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
 use switchboard_controller::list_ids;
@@ -11,10 +12,12 @@ use switchboard_node::{ClusterHistory, EventKind, NewEvent, Replicas};
 use switchboard_raft::{NodeId, Sickness};
 use tokio::time::{sleep, timeout};
 
-use crate::{
-    inspection::status::NodeStatuses,
-    limits::{ELECTIONS_MERGE_TIME, HISTORY_INTERVAL, REBUILD_CHECK_INTERVAL},
-};
+use crate::{inspection::status::NodeStatuses, limits::HISTORY_INTERVAL};
+
+/// How often a node looks for wrong replicas. The rebuild of a small one takes less than a second.
+const REBUILD_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// The elections within this time are one event.
+const ELECTIONS_MERGE_TIME: Duration = Duration::from_millis(100);
 
 /// Does not return.
 pub(super) async fn record(

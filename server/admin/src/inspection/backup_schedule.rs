@@ -6,9 +6,14 @@ use switchboard_api::v1::ClusterEvent;
 use switchboard_node::{EventKind, NewEvent};
 use switchboard_service::format_date;
 
-use crate::limits::{
-    BACKUP_DELAY_MAX, BACKUP_GAP_UNKNOWN, BACKUP_GAPS_MAX, BACKUP_SCHEDULE_AGE_MIN,
-};
+/// A backup is overdue after one and a half of the usual gaps, and this time.
+const BACKUP_DELAY_MAX: Duration = Duration::from_secs(60 * 60);
+/// The usual gap between backups is learned from this many, which cover two weekends of a daily job.
+const BACKUP_GAPS_MAX: usize = 14;
+/// The gaps count once the backups span this time.
+const BACKUP_SCHEDULE_AGE_MIN: Duration = Duration::from_secs(23 * 60 * 60);
+/// The gap that is assumed while the backups span less than [`BACKUP_SCHEDULE_AGE_MIN`].
+const BACKUP_GAP_UNKNOWN: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// Stored events have this text, so it must not change.
 const SCHEDULED_TEXT: &str = "a scheduled backup is complete";

@@ -13,19 +13,21 @@ use std::{
 
 use futures::future::join_all;
 use parking_lot::Mutex;
-use switchboard_api::v1::{self, list_nodes_response, list_shards_response as list};
+use switchboard_api::v1::{
+    self, CatchUpStatus, catch_up_status::Phase, list_nodes_response, list_shards_response as list,
+};
 use switchboard_engine::{NodeInfo, NodeState, ShardRange};
 use switchboard_node::{
     ClusterHistory, EventKind, Forwarder, Leaders, NodeHealth, NodeValues, PeerNodes, Replicas,
     StoreNode, describe_alarm, estimate_memory, hex, node_infos,
 };
-use switchboard_raft::NodeId;
+use switchboard_raft::{CatchUpPhase, CatchUpProgress, NodeId};
 use switchboard_service::{
     CertificateDates, connections::CONNECTIONS_ALARM, explain_nearest_expiry, unix_seconds,
 };
 use tonic::Status;
 
-use super::{backup_schedule::explain_overdue_backup, catch_ups::list_catch_ups};
+use super::backup_schedule::explain_overdue_backup;
 use crate::limits;
 
 /// The name of the alarm that a shard has fewer replicas than the nodes allow.
@@ -422,4 +424,33 @@ pub fn replica_status(
     // A node lists its replicas in the order of their shards.
     let replicas = &node.status.as_ref()?.shards;
     replicas.get(replicas.binary_search_by_key(&shard, |status| status.shard).ok()?)
+}
+
+/// The progress of the replicas that catch up with a leader on this node.
+fn list_catch_ups(replicas: &Replicas) -> Vec<CatchUpStatus> {
+    let mut list =
+        Vec::from_iter(replicas.meta().catch_ups().iter().map(|it| describe_catch_up(None, it)));
+    for (shard, replica) in replicas.local_shards() {
+        if !replicas.shares_replica(shard, &replica) {
+            list.extend(replica.catch_ups().iter().map(|it| describe_catch_up(Some(shard), it)));
+        }
+    }
+    list
+}
+
+fn describe_catch_up(shard: Option<u32>, progress: &CatchUpProgress) -> CatchUpStatus {
+    let phase = match progress.phase {
+        CatchUpPhase::Export => Phase::Export,
+        CatchUpPhase::Transfer => Phase::Transfer,
+        CatchUpPhase::Install => Phase::Install,
+        _ => Phase::Log,
+    };
+    CatchUpStatus {
+        shard,
+        node_id: progress.node,
+        phase: phase.into(),
+        snapshot_bytes: progress.snapshot_bytes,
+        sent_bytes: progress.sent_bytes,
+        entries_behind: progress.entries_behind,
+    }
 }

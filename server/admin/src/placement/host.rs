@@ -1,4 +1,5 @@
-//! Connects the controller to the other nodes, to the events and to the alarms.
+//! Connects the controller to the other nodes, to the events and to the alarms. [`MoveSteps`]
+//! answers the controller at the leader of a shard.
 
 use std::sync::Arc;
 
@@ -6,14 +7,14 @@ use futures::future::BoxFuture;
 use switchboard_api::v1;
 use switchboard_controller::{
     ControllerHost, MoveStepReport, MoveStepRequest, NodeFault, NodeReport, ReplacementForecast,
-    ResourceBytes,
+    ResourceBytes, take_move_step,
 };
-use switchboard_engine::{FormatFeature, MoveStep};
-use switchboard_node::{ClusterHistory, EventKind, Forwarder, Leaders, StoreNode};
+use switchboard_engine::{FormatFeature, MoveStep, ReplicaMove};
+use switchboard_node::{ClusterHistory, EventKind, Forwarder, Leaders, Replicas, StoreNode};
 use switchboard_raft::NodeId;
+use tonic::Status;
 
-use super::move_steps::{MoveSteps, step_report, step_request_message};
-use crate::{inspection::status::NodeStatuses, view::summary::find_sickness};
+use crate::{errors, inspection::status::NodeStatuses, view::summary::find_sickness};
 
 pub(crate) struct ServerHost {
     leaders: Arc<Leaders>,
@@ -116,5 +117,105 @@ fn node_report(status: &v1::StatusResponse) -> NodeReport {
             disk: usable_bytes.map_or(0, |usable| usable.saturating_add(data_bytes)),
         },
         replicas: status.shards.iter().map(|replica| (replica.shard, measure(replica))).collect(),
+    }
+}
+
+/// Changes the voters and the leader of a shard that this node leads.
+pub struct MoveSteps {
+    replicas: Arc<Replicas>,
+}
+
+impl MoveSteps {
+    pub(crate) fn new(replicas: &Arc<Replicas>) -> Arc<Self> {
+        Arc::new(Self { replicas: replicas.clone() })
+    }
+
+    /// Takes the next step of a move. If `request.allowed` does not cover that step yet, reports
+    /// the step without taking it.
+    pub(crate) async fn advance_move(
+        &self,
+        request: v1::AdvanceMoveRequest,
+    ) -> Result<v1::AdvanceMoveResponse, Status> {
+        let group = self.replicas.shard_replica(request.shard);
+        let group = group.filter(|group| group.is_leader());
+        let group = group.ok_or_else(|| errors::no_leader(request.shard))?;
+        let report = take_move_step(&group, self.replicas.node_id(), step_request(request)).await;
+        Ok(step_report_message(report))
+    }
+
+    /// Transfers the leadership of a shard that this node leads.
+    pub async fn transfer_leader(
+        &self,
+        request: v1::TransferLeaderRequest,
+    ) -> Result<v1::TransferLeaderResponse, Status> {
+        let group = self.replicas.shard_replica(request.shard);
+        let group = group.ok_or_else(|| errors::unknown_shard(request.shard))?;
+        if self.replicas.raft().is_too_sick_to_lead(request.to_node_id, group.id()) {
+            return Err(errors::too_sick_to_lead(request.to_node_id));
+        }
+        let transferred = group.transfer_leader(request.to_node_id).await;
+        transferred.map_err(|error| errors::from_transfer_error(&error))?;
+        Ok(v1::TransferLeaderResponse {})
+    }
+}
+
+fn step_request(message: v1::AdvanceMoveRequest) -> MoveStepRequest {
+    let v1::AdvanceMoveRequest { shard, from_node_id: from, to_node_id: to, .. } = message;
+    MoveStepRequest {
+        replica: ReplicaMove { shard, from, to },
+        allowed: move_step(message.allowed()),
+        is_undo: message.abort,
+    }
+}
+
+fn step_request_message(request: MoveStepRequest) -> v1::AdvanceMoveRequest {
+    v1::AdvanceMoveRequest {
+        shard: request.replica.shard,
+        from_node_id: request.replica.from,
+        to_node_id: request.replica.to,
+        allowed: move_step_message(request.allowed).into(),
+        abort: request.is_undo,
+    }
+}
+
+fn step_report(message: v1::AdvanceMoveResponse) -> MoveStepReport {
+    MoveStepReport {
+        step: move_step(message.step()),
+        has_ended: message.done,
+        matched_index: message.matched_index,
+        last_index: message.last_index,
+        snapshot_bytes: message.snapshot_bytes,
+        blocked: message.blocked,
+    }
+}
+
+fn step_report_message(report: MoveStepReport) -> v1::AdvanceMoveResponse {
+    v1::AdvanceMoveResponse {
+        step: move_step_message(report.step).into(),
+        done: report.has_ended,
+        matched_index: report.matched_index,
+        last_index: report.last_index,
+        snapshot_bytes: report.snapshot_bytes,
+        blocked: report.blocked,
+    }
+}
+
+fn move_step(step: v1::MoveStep) -> MoveStep {
+    match step {
+        v1::MoveStep::MoveWaiting => MoveStep::Waiting,
+        v1::MoveStep::MoveCatchingUp => MoveStep::CatchingUp,
+        v1::MoveStep::MoveChanging => MoveStep::Changing,
+        v1::MoveStep::MoveHandingOver => MoveStep::HandingOver,
+        v1::MoveStep::MoveRemoving => MoveStep::Removing,
+    }
+}
+
+pub(super) fn move_step_message(step: MoveStep) -> v1::MoveStep {
+    match step {
+        MoveStep::Waiting => v1::MoveStep::MoveWaiting,
+        MoveStep::CatchingUp => v1::MoveStep::MoveCatchingUp,
+        MoveStep::Changing => v1::MoveStep::MoveChanging,
+        MoveStep::HandingOver => v1::MoveStep::MoveHandingOver,
+        MoveStep::Removing => v1::MoveStep::MoveRemoving,
     }
 }

@@ -1,12 +1,23 @@
-//! Beginning and aborting moves of replicas, on the leader of the meta group.
+//! Moves of replicas: plans a rebalance, begins and aborts moves, and tells their progress.
+
+use std::collections::BTreeSet;
 
 use switchboard_api::v1;
-use switchboard_controller::{PlacementView, checks};
-use switchboard_engine::{BeginMoves, Command, CommandStatus, ReplicaMove, Reply};
+use switchboard_controller::{
+    MoveStepReport, PlacementView,
+    checks::{self, RebalancePlan},
+};
+use switchboard_engine::{ActiveMove, BeginMoves, Command, CommandStatus, ReplicaMove, Reply};
+use switchboard_node::{StreamSender, end_with_shutdown_error};
+use tokio::task::spawn_blocking;
+use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use super::Placement;
-use crate::errors::{self, from_placement_error};
+use super::{Placement, host::move_step_message};
+use crate::{
+    errors::{self, from_placement_error},
+    limits,
+};
 
 impl Placement {
     pub(super) async fn begin_moves(&self, request: v1::ApplyPlanRequest) -> Result<(), Status> {
@@ -101,6 +112,114 @@ impl Placement {
         };
         aborted.map_err(from_placement_error)
     }
+
+    /// Asks the leader of the meta group for the moves and their progress. Fails without a leader,
+    /// because a replica that has not applied the start of a move would report it as ended.
+    pub async fn ask_for_moves(&self) -> Result<v1::MovesResponse, Status> {
+        self.forwarder.ask_meta_leader(v1::MovesRequest {}, |_| self.list_confirmed_moves()).await
+    }
+
+    /// Like [`Self::list_moves`], but fails unless this node leads and has applied all earlier entries.
+    pub(crate) async fn list_confirmed_moves(&self) -> Result<v1::MovesResponse, Status> {
+        self.replicas.check_initialized()?;
+        self.replicas.confirm_meta_leadership().await?;
+        Ok(self.list_moves())
+    }
+
+    /// The recorded moves. Their progress is known only on the leader of the meta group.
+    pub fn list_moves(&self) -> v1::MovesResponse {
+        let moves: Vec<ActiveMove> =
+            self.replicas.read_meta(|meta| meta.placement().moves().cloned().collect());
+        let info = |moving: ActiveMove| {
+            let progress = self.controller.progress_of(&moving);
+            let progress = progress.unwrap_or_else(|| MoveStepReport::at(moving.step));
+            v1::MoveInfo {
+                id: moving.id,
+                replica: Some(replica_move_message(moving.replica)),
+                step: move_step_message(moving.step).into(),
+                aborting: moving.aborting,
+                begun_at_ms: moving.begun_at_ms,
+                stalled: moving.stalled,
+                matched_index: progress.matched_index,
+                last_index: progress.last_index,
+                snapshot_bytes: progress.snapshot_bytes,
+            }
+        };
+        v1::MovesResponse {
+            moves: moves.into_iter().map(info).collect(),
+            is_rebalancing: self.controller.intent().is_rebalancing,
+            obstacles: self.controller.list_obstacles(),
+        }
+    }
+
+    /// Streams the progress of the given shards' moves until all of these moves have ended.
+    pub(crate) async fn serve_move_progress(
+        &self,
+        shards: BTreeSet<u32>,
+        progress: StreamSender<v1::MoveProgress>,
+        token: CancellationToken,
+    ) {
+        let moves_total = u32::try_from(shards.len()).unwrap_or(u32::MAX);
+        loop {
+            // An error means that the meta group has no leader at the moment. The moves continue.
+            if let Ok(v1::MovesResponse { mut moves, .. }) = self.ask_for_moves().await {
+                moves.retain(|moving| {
+                    moving.replica.is_some_and(|replica| shards.contains(&replica.shard))
+                });
+                let moves_left = u32::try_from(moves.len()).unwrap_or(u32::MAX);
+                let moves_ended = moves_total.saturating_sub(moves_left);
+                let message = v1::MoveProgress { moves, moves_total, moves_ended };
+                if progress.send(Ok(message)).await.is_err() || moves_left == 0 {
+                    return;
+                }
+            }
+            tokio::select! {
+                () = token.cancelled() => return end_with_shutdown_error(&progress).await,
+                () = progress.closed() => return,
+                () = tokio::time::sleep(limits::MOVE_CHECK_INTERVAL) => {}
+            }
+        }
+    }
+
+    /// Plans the moves that add missing replicas and balance the cluster. Catches up with the meta
+    /// group first: a plan for an older placement would be refused, or lack moves.
+    pub async fn plan_rebalance(
+        &self,
+        is_forced: bool,
+    ) -> Result<v1::PlanRebalanceResponse, Status> {
+        self.read_points.catch_up_with_leader(self.replicas.meta()).await?;
+        let view = self.controller.observe().await;
+        let placement_version = view.version;
+        // With thousands of shards, the plan takes too long for an event loop.
+        let planned = spawn_blocking(move || checks::plan_rebalance(view, is_forced)).await;
+        let RebalancePlan { rounds, obstacles, split_factor } =
+            planned.map_err(|error| errors::internal(error.to_string()))?;
+        let mut rounds =
+            rounds.into_iter().map(|round| round.into_iter().map(replica_move_message));
+        let split_advice = match split_factor {
+            Some(factor) => self.advise_split(factor).await,
+            None => String::new(),
+        };
+        Ok(v1::PlanRebalanceResponse {
+            placement_version,
+            moves: rounds.next().into_iter().flatten().collect(),
+            later_moves: rounds.flatten().collect(),
+            obstacles,
+            split_advice,
+        })
+    }
+
+    async fn advise_split(&self, factor: u32) -> String {
+        let to = self.replicas.shard_count().unwrap_or(1).saturating_mul(factor);
+        let advice = format!(
+            "there are too few shards to give every node a replica: run `switchboard shard split \
+             --to {to}`, and rebalance again. Shards cannot be merged afterwards"
+        );
+        match self.explain_split_loss().await {
+            Some(loss) => format!("{advice}. {loss}"),
+            None => advice,
+        }
+    }
 }
 
 pub fn replica_move(message: v1::ReplicaMove) -> ReplicaMove {
@@ -108,7 +227,7 @@ pub fn replica_move(message: v1::ReplicaMove) -> ReplicaMove {
     ReplicaMove { shard, from, to }
 }
 
-pub(crate) fn replica_move_message(replica: ReplicaMove) -> v1::ReplicaMove {
+fn replica_move_message(replica: ReplicaMove) -> v1::ReplicaMove {
     let ReplicaMove { shard, from, to } = replica;
     v1::ReplicaMove { shard, from_node_id: from, to_node_id: to }
 }

@@ -6,8 +6,12 @@ use std::time::{Duration, Instant};
 use switchboard_api::v1::ActivityResponse;
 use switchboard_engine::{GatewayInfo, GatewayKind};
 
-use super::{Leases, table::Incarnation};
+use super::{Incarnation, Leases};
 use crate::limits;
+
+/// The default budget of logins shrinks while the median commit takes this much longer than at
+/// best.
+const LOGIN_QUEUE_DELAY_MAX: Duration = Duration::from_millis(10);
 
 /// The logins per second that all gateways together may accept. The budget shrinks below this limit
 /// as proposals queue up.
@@ -81,7 +85,7 @@ impl Leases {
 /// gateways still use an older one.
 fn follow_queue_delay(budget_max: u32, seconds: &ActivityResponse, share: f64) -> u32 {
     let fastest_us = seconds.commit_p50_us.iter().copied().filter(|us| *us > 0).min().unwrap_or(0);
-    let delay_max_us = limits::LOGIN_QUEUE_DELAY_MAX.as_micros() as f64;
+    let delay_max_us = LOGIN_QUEUE_DELAY_MAX.as_micros() as f64;
     let mut budget = f64::from(budget_max);
     for (commit_us, logins) in seconds.commit_p50_us.iter().zip(&seconds.logins) {
         let delay_us = f64::from(commit_us.saturating_sub(fastest_us));

@@ -15,10 +15,8 @@ use tonic::Status;
 
 use super::{FrankedMessage, Mailboxes};
 use crate::{
-    batch_request::BatchRequest as _,
+    batch_items::{BatchRequest as _, ItemReply, ReplicasByShard, find_shard, status_of},
     convert, errors,
-    proposals::{ItemReply, status_of},
-    shard_items::{ReplicasByShard, find_shard},
 };
 
 /// What the result of an item needs after the item has become a command.

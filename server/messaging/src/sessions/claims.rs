@@ -27,9 +27,8 @@ use super::{
     recent_claims::{ClaimDecision, ClaimFingerprints, RecentClaims},
 };
 use crate::{
+    batch_items::{ShardItems, divide_by_led_shard, find_shard, status_of},
     convert, errors, limits,
-    proposals::status_of,
-    shard_items::{ShardItems, divide_by_led_shard, find_shard},
 };
 
 /// Claims and releases the sessions of devices whose shards this node leads.

@@ -9,16 +9,17 @@
 //! chat process that has a webhook, nothing is collected.
 
 mod queue;
-mod webhooks;
 
 use std::{
     collections::BTreeMap,
     sync::{Arc, Weak},
+    time::Duration,
 };
 
+use futures::future::join_all;
 use parking_lot::Mutex;
-use switchboard_api::v1::{ReportedEntriesRequest, ReportedEntriesResponse};
-use switchboard_engine::GroupId;
+use switchboard_api::v1::{ConnectionChange, ReportedEntriesRequest, ReportedEntriesResponse};
+use switchboard_engine::{GatewayInfo, GatewayKind, GroupId};
 use switchboard_node::{PeerNodes, Replicas};
 use switchboard_raft::{AppliedEntry, Group};
 use switchboard_service::Shutdown;
@@ -30,16 +31,23 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
+use tonic::Code;
 
-use self::{queue::UnreportedEvents, webhooks::WebhookChats};
+use self::queue::UnreportedEvents;
 use super::events::changes::events_of;
 use crate::{
     chats::ChatProcesses,
-    limits::{
-        CONNECTION_EVENTS_BACKLOG, CONNECTION_FEED_PAUSE, FOLLOWER_EVENT_AGE_MS_MAX,
-        JOURNAL_READ_INTERVAL, LEADER_EVENT_AGE_MS_MAX,
-    },
+    limits::{JOURNAL_READ_INTERVAL, ROUTE_TIMEOUT},
 };
+
+/// A sweep pauses while this many events of its shard wait.
+const CONNECTION_EVENTS_BACKLOG: usize = 4 * 1024;
+/// A follower takes no events from an entry that is older when it is applied.
+const FOLLOWER_EVENT_AGE_MS_MAX: u64 = 30_000;
+/// A leader takes no events from an entry that is older when it is applied.
+const LEADER_EVENT_AGE_MS_MAX: u64 = 600_000;
+/// The pause before a failed report is repeated, and between a follower's questions to its leader.
+const CONNECTION_FEED_PAUSE: Duration = Duration::from_millis(500);
 
 pub(crate) struct ConnectionFeed {
     replicas: Arc<Replicas>,
@@ -87,11 +95,12 @@ impl ConnectionFeed {
 
     /// Answers a follower.
     pub(crate) fn describe_progress(&self, group: GroupId) -> ReportedEntriesResponse {
-        let without_feed = || {
-            let applied = self.replicas.raft().group(group).map_or(0, |it| applied_index(&it));
-            ReportedEntriesResponse { follows_after: applied, reported_up_to: applied }
-        };
-        self.find_feed(group).map_or_else(without_feed, |feed| feed.events.lock().progress())
+        if let Some(feed) = self.find_feed(group) {
+            return feed.events.lock().progress();
+        }
+        let replica = self.replicas.raft().group(group);
+        let applied = replica.map_or(0, |replica| applied_index(&replica));
+        ReportedEntriesResponse { follows_after: applied, reported_up_to: applied }
     }
 
     fn find_feed(&self, group: GroupId) -> Option<Arc<ReplicaFeed>> {
@@ -104,7 +113,9 @@ impl ConnectionFeed {
         let mut roles = self.replicas.raft().watch_roles();
         loop {
             if self.webhooks.may_want_events() {
-                self.replicas.shard_replicas().iter().for_each(|replica| self.follow(replica));
+                for replica in self.replicas.shard_replicas().iter() {
+                    self.follow(replica);
+                }
                 self.feeds.lock().retain(|_, (feed, _)| !feed.is_finished());
             } else {
                 self.feeds.lock().clear();
@@ -221,4 +232,111 @@ impl ReplicaFeed {
 
 fn applied_index(replica: &Group) -> u64 {
     replica.shard().applied().map_or(0, |log_id| log_id.index)
+}
+
+/// The incarnation of a chat process, and its address.
+type ChatProcess = (u64, String);
+
+#[derive(Default)]
+struct ChatAnswers {
+    has_webhook: BTreeMap<ChatProcess, bool>,
+    /// What the last answers have said. It counts while no chat process lives, so that a successor
+    /// gets the events of that time.
+    had_webhook: Option<bool>,
+    /// The process that has confirmed the last report.
+    preferred: Option<ChatProcess>,
+}
+
+/// Finds the chat processes that have a webhook for events, and passes events to one of them.
+struct WebhookChats {
+    replicas: Arc<Replicas>,
+    chats: Arc<ChatProcesses>,
+    /// The lock is held to read the answers, or to record one.
+    answers: Mutex<ChatAnswers>,
+}
+
+impl WebhookChats {
+    fn new(replicas: &Arc<Replicas>, chats: &Arc<ChatProcesses>) -> Self {
+        Self { replicas: replicas.clone(), chats: chats.clone(), answers: Mutex::default() }
+    }
+
+    /// False once every live chat process has said that it has no webhook.
+    fn may_want_events(&self) -> bool {
+        let live = self.chats.list_live();
+        let is_chat = |process: &GatewayInfo| process.kind == GatewayKind::Chat;
+        let has_had_chats = self.replicas.read_meta(|meta| meta.gateways().any(is_chat));
+        let mut answers = self.answers.lock();
+        if live.is_empty() {
+            return answers.had_webhook.unwrap_or(has_had_chats);
+        }
+        let may_want = live.iter().any(|chat| answers.has_webhook.get(chat) != Some(&false));
+        if !may_want {
+            answers.had_webhook = Some(false);
+        }
+        may_want
+    }
+
+    fn is_webhook_known(&self) -> bool {
+        self.answers.lock().had_webhook == Some(true)
+    }
+
+    /// Asks each chat process once whether it has a webhook. Does not return.
+    async fn ask_new_chats(&self) {
+        let mut meta_entries = self.replicas.meta().watch_applied();
+        loop {
+            let mut live = self.chats.list_live();
+            {
+                let mut answers = self.answers.lock();
+                answers.has_webhook.retain(|chat, _| live.contains(chat));
+                live.retain(|chat| !answers.has_webhook.contains_key(chat));
+            }
+            join_all(live.into_iter().map(|chat| self.ask(chat))).await;
+            if let Ok(Err(_)) = timeout(CONNECTION_FEED_PAUSE, meta_entries.changed()).await {
+                return;
+            }
+        }
+    }
+
+    async fn ask(&self, chat: ChatProcess) {
+        let (_, address) = &chat;
+        let answer = timeout(ROUTE_TIMEOUT, self.chats.report_connections(address, Vec::new()));
+        let has_webhook = match answer.await {
+            Ok(Ok(has_webhook)) => has_webhook,
+            // A chat process of release 0.5.0 gets these events from the gateways.
+            Ok(Err(error)) if error.code() == Code::Unimplemented => false,
+            _ => return,
+        };
+        let mut answers = self.answers.lock();
+        if has_webhook {
+            answers.had_webhook = Some(true);
+        }
+        answers.has_webhook.insert(chat, has_webhook);
+    }
+
+    /// Returns false if no chat process has confirmed the events.
+    async fn report(&self, changes: Vec<ConnectionChange>) -> bool {
+        let chats = {
+            let answers = self.answers.lock();
+            let mut chats = Vec::from_iter(answers.list_with_webhook().cloned());
+            chats.sort_by_key(|chat| Some(chat) != answers.preferred.as_ref());
+            chats
+        };
+        for chat in chats {
+            let (_, address) = &chat;
+            match self.chats.report_connections(address, changes.clone()).await {
+                Ok(true) => {
+                    self.answers.lock().preferred = Some(chat);
+                    return true;
+                }
+                failure => tracing::debug!(address, ?failure, "events were not confirmed"),
+            }
+        }
+        false
+    }
+}
+
+impl ChatAnswers {
+    fn list_with_webhook(&self) -> impl Iterator<Item = &ChatProcess> {
+        self.has_webhook.iter().filter(|(_, has_webhook)| **has_webhook).map(|(chat, _)| chat)
+    }
 }

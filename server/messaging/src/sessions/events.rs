@@ -13,7 +13,6 @@ pub(super) mod changes;
 mod log;
 mod presence;
 mod sources;
-mod unread_versions;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -34,10 +34,12 @@ use switchboard_transport::IncomingMessages;
 use tonic::Status;
 
 use crate::{
+    batch_items::{ShardItems, divide_by_shard},
     errors,
-    limits::LOCATE_REQUESTS_MAX,
-    shard_items::{ShardItems, divide_by_shard},
 };
+
+/// Maximum number of requests in flight on one stream of look-ups.
+const LOCATE_REQUESTS_MAX: usize = 256;
 
 /// Looks up the sessions of users, on this node or on others.
 pub struct Locator {

@@ -18,9 +18,15 @@ use std::{
 
 use switchboard_engine::{Claim, ClaimReply, CommandStatus, DeviceId, SessionRecord};
 
-use crate::limits::{
-    CLAIM_MARKS_MAX, CLAIM_PENDING_MAX, CLAIMS_REMEMBERED_FOR, LOST_ATTEMPT_AGE_MAX,
-};
+/// For how long a leader remembers a claim. Two nodes may hold a call one after the other.
+const CLAIMS_REMEMBERED_FOR: Duration = switchboard_node::limits::HOLD_MAX.saturating_mul(2);
+/// A leader forgets sooner beyond this many marks. A claim leaves one, and one for the session that it
+/// has replaced.
+const CLAIM_MARKS_MAX: usize = 1 << 18;
+/// For how long a leader expects the first attempt of a claim that it has answered at a repeat.
+const LOST_ATTEMPT_AGE_MAX: Duration = Duration::from_secs(600);
+/// For how long the repeat of a claim waits for the commit of the first attempt.
+const CLAIM_PENDING_MAX: Duration = Duration::from_secs(5);
 
 /// What to do with a claim that does not have its session yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

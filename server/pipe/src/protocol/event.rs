@@ -1,16 +1,20 @@
 //! The lines that the gateway reads.
 
-use std::{fmt::Display, ops::Not, time::SystemTime};
+use std::{
+    fmt::Display,
+    io::{self, Write},
+    ops::Not,
+    time::SystemTime,
+};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde::{Serialize, Serializer};
+use serde_json::ser::Formatter;
 use switchboard_engine::{
-    MessageKind,
-    directory::{DeviceSession, DeviceStatus, Message, SendOutcome},
+    DirectoryError, MessageKind,
+    directory::{ConnectionEnd, DeviceSession, DeviceStatus, Message, SendOutcome},
 };
 use uuid::Uuid;
-
-use super::{ascii_json, cause::FailureCause};
 
 #[derive(Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
@@ -107,7 +111,7 @@ impl<'a> PipeEvent<'a> {
     }
 
     pub(crate) fn append_to(&self, out: &mut Vec<u8>) {
-        ascii_json::append_line(self, out);
+        append_line(self, out);
     }
 }
 
@@ -221,4 +225,88 @@ pub(crate) fn to_unix_ms(time: SystemTime) -> u64 {
 
 fn serialize_as_string<S: Serializer>(value: &impl Display, to: S) -> Result<S::Ok, S::Error> {
     to.collect_str(value)
+}
+
+const UNAVAILABLE: &str = "unavailable";
+
+/// Why a call has failed or a connection has ended.
+#[derive(Debug, Serialize)]
+pub(crate) struct FailureCause {
+    /// A fixed word for programs.
+    code: &'static str,
+    /// A sentence for people.
+    reason: String,
+}
+
+impl FailureCause {
+    pub(crate) fn closed_by_gateway() -> Self {
+        Self { code: "closed", reason: "the gateway has closed the connection".to_owned() }
+    }
+
+    /// True if the store has not decided the call, so that the caller has to repeat it.
+    pub(crate) fn needs_repeat(&self) -> bool {
+        self.code == UNAVAILABLE
+    }
+}
+
+impl From<ConnectionEnd> for FailureCause {
+    fn from(end: ConnectionEnd) -> Self {
+        let code = match end {
+            ConnectionEnd::Replaced => "replaced",
+            ConnectionEnd::Revoked => "revoked",
+            ConnectionEnd::Released => "released",
+            _ => UNAVAILABLE,
+        };
+        Self { code, reason: end.to_string() }
+    }
+}
+
+impl From<DirectoryError> for FailureCause {
+    fn from(error: DirectoryError) -> Self {
+        let code = match error {
+            DirectoryError::ConnectionEnded { reason, .. } => return reason.into(),
+            DirectoryError::LoginRevoked { .. } => "revoked",
+            DirectoryError::TooManyDevices { .. } => "too_many_devices",
+            DirectoryError::TooManyRules { .. } => "too_many_rules",
+            DirectoryError::TooManyWatchedUsers { .. } => "too_many_watched_users",
+            DirectoryError::UnknownDevice { .. } => "unknown_device",
+            DirectoryError::NotAllowed { .. } => "not_allowed",
+            DirectoryError::MailboxFull { .. } => "mailbox_full",
+            DirectoryError::Rejected { .. } => "rejected",
+            // A full disk has changed nothing, but is no reason to give a message up.
+            DirectoryError::Store(_) => UNAVAILABLE,
+            _ if error.may_have_taken_effect() => UNAVAILABLE,
+            _ => "invalid",
+        };
+        Self { code, reason: error.to_string() }
+    }
+}
+
+fn append_line(value: &impl Serialize, out: &mut Vec<u8>) {
+    let mut serializer = serde_json::Serializer::with_formatter(&mut *out, AsciiFormatter);
+    value.serialize(&mut serializer).expect("all keys are strings, and a vector takes any write");
+    out.push(b'\n');
+}
+
+/// Writes JSON in ASCII. Some readers end a line at U+2028 or U+0085, decode each read alone, or
+/// decode in the encoding of their locale. None of that can damage ASCII.
+struct AsciiFormatter;
+
+impl Formatter for AsciiFormatter {
+    fn write_string_fragment<W: ?Sized + Write>(
+        &mut self,
+        writer: &mut W,
+        fragment: &str,
+    ) -> io::Result<()> {
+        if fragment.is_ascii() {
+            return writer.write_all(fragment.as_bytes());
+        }
+        for unit in fragment.encode_utf16() {
+            match u8::try_from(unit) {
+                Ok(byte) if byte.is_ascii() => writer.write_all(&[byte])?,
+                _ => write!(writer, "\\u{unit:04x}")?,
+            }
+        }
+        Ok(())
+    }
 }

@@ -18,7 +18,10 @@ use serde_json::value::RawValue;
 use switchboard_engine::{AccessPolicy, directory::SenderRule};
 use uuid::Uuid;
 
-use crate::limits::{FIELDS_MAX, QUOTED_CHARS_MAX};
+use crate::limits::FIELDS_MAX;
+
+/// An error repeats at most this many characters of an unknown type or field.
+const QUOTED_CHARS_MAX: usize = 40;
 
 struct LineField<'a> {
     name: Cow<'a, str>,

@@ -1,19 +1,21 @@
-//! `INFO`, `TIME`, `ROLE` and `WAIT`. The keyspace is that of the whole store; all other figures are this node's.
+//! `INFO`, `CONFIG`, `TIME`, `ROLE` and `WAIT`. The keyspace is that of the whole store; all other
+//! figures are this node's.
 
 use std::fmt::Write as _;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
+use switchboard_api::limits::VALUE_BYTES_MAX;
 use switchboard_engine::ValueKey;
 use switchboard_node::{ShardScan, StoreNode, ValueResult};
 use switchboard_process::metrics::read_resident_bytes;
 
 use crate::{
-    RespError, RespReply,
-    limits::{CLIENT_NEWS_TIMEOUT, RESP_DATABASES},
+    RespError, RespReply, glob, key_events,
+    limits::{CLIENT_NEWS_TIMEOUT, RESP_DATABASES, RESP_NAME_BYTES_MAX},
     plan::CommandPlan,
-    replies::parse_number,
-    results::RespResult,
+    replies::{name_fields, parse_number, quote, unknown_subcommand},
+    results::{RespResult, check_write},
     server::{REDIS_VERSION, RespServer, channels::NameKind, namespace_of_database},
 };
 
@@ -161,4 +163,57 @@ async fn describe_keyspace(store: &StoreNode) -> ValueResult<String> {
         }
     }
     Ok(fields)
+}
+
+/// `CONFIG`: the settings of Redis that clients and monitors ask for, with the values that apply
+/// here.
+pub(super) fn configure(plan: &mut CommandPlan, arguments: &[Bytes]) -> RespResult<()> {
+    match (&quote(&arguments[0]).to_ascii_lowercase()[..], &arguments[1..]) {
+        ("get", patterns @ [_, ..]) => get_settings(plan, patterns),
+        ("set", [name, letters]) if name.eq_ignore_ascii_case(key_events::SETTING.as_bytes()) => {
+            let store = plan.server.store.clone();
+            let write = key_events::write_setting(letters)?;
+            plan.run(Box::pin(async move {
+                check_write(store.values.write_value(write).await)?;
+                Ok(RespReply::OK)
+            }))
+        }
+        ("set", [name, _, ..]) => Err(RespError::new(format!(
+            "ERR Unknown option or number of arguments for CONFIG SET - '{}'. Only {} can be set",
+            quote(name),
+            key_events::SETTING
+        ))),
+        (name @ ("get" | "set"), _) => Err(RespError::argument_count(&format!("config|{name}"))),
+        (name, _) => Err(unknown_subcommand(name, "GET or SET")),
+    }
+}
+
+fn get_settings(plan: &mut CommandPlan, patterns: &[Bytes]) -> RespResult<()> {
+    let patterns = patterns.iter().filter(|it| it.len() <= RESP_NAME_BYTES_MAX);
+    let patterns = Vec::from_iter(patterns.map(|it| it.to_ascii_lowercase()));
+    let is_wanted = |name: &str| patterns.iter().any(|it| glob::matches(it, name.as_bytes()));
+    let store = plan.server.store.clone();
+    let settings = [
+        ("appendfsync", "always".to_owned()),
+        ("appendonly", "yes".to_owned()),
+        ("cluster-enabled", "no".to_owned()),
+        ("databases", RESP_DATABASES.to_string()),
+        ("maxclients", plan.server.port_limit.connections_max().to_string()),
+        ("maxmemory", store.values.memory_bytes_max().to_string()),
+        ("maxmemory-policy", "noeviction".to_owned()),
+        ("port", plan.server.port.to_string()),
+        ("proto-max-bulk-len", VALUE_BYTES_MAX.to_string()),
+        ("save", String::new()),
+        ("timeout", "0".to_owned()),
+    ];
+    let wanted = settings.into_iter().filter(|(name, _)| is_wanted(name));
+    let mut found = Vec::from_iter(wanted.map(|(name, value)| (name, RespReply::text(value))));
+    let wants_events = is_wanted(key_events::SETTING);
+    plan.run(Box::pin(async move {
+        if wants_events {
+            let letters = key_events::read_setting(&store).await?;
+            found.push((key_events::SETTING, RespReply::text(letters)));
+        }
+        Ok(name_fields(found))
+    }))
 }

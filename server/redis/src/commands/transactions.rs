@@ -14,7 +14,7 @@ use switchboard_process::budget::Charge;
 use super::subscriptions::build_publish_call;
 use crate::{
     RespError, RespReply,
-    fallback::{array::ArrayBuilder, run_step},
+    fallback::{ArrayBuilder, run_step},
     limits::{RESP_KEYS_PER_READ_MAX, RESP_WATCHED_KEYS_MAX},
     plan::PlannedWork,
     replies::{encode_error, split_array, take_line},

@@ -16,7 +16,7 @@ use super::conversion::ReplyBuilder;
 use super::failure::{self, SANDBOX_CHUNK, SCRIPT_CHUNK, ScriptFailure};
 use super::libraries;
 use super::native::{NativeCall, RunState, create_function};
-use super::shebang::strip_shebang;
+use super::strip_shebang;
 use super::{LuaScript, ScriptInput};
 use crate::limits::{
     MAX_COMPILED_SCRIPTS, MAX_IDLE_MEMORY_BYTES, MAX_SCRIPT_BYTES, STEPS_PER_CHECK,

@@ -4,23 +4,27 @@ use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use futures::FutureExt as _;
+use switchboard_engine::limits::SHARDS_MAX;
 use switchboard_node::{KeyPlacement, NodeValues, PendingSteps};
 use switchboard_raft::executor::{StepStop, StepTickets};
 use tokio::time::Instant;
 
 use super::queue::{CommandQueue, QueuedStep};
-use super::split_forecast::SplitForecast;
 use crate::{
-    limits::{
-        HOLD_MAX, RESP_QUEUE_ENTRIES_KEPT, RESP_REPEAT_AGE_MAX, RESP_REQUEST_BYTES_MAX,
-        RESP_REQUESTS_IN_FLIGHT_MAX,
-    },
+    limits::{HOLD_MAX, RESP_QUEUE_ENTRIES_KEPT, RESP_REQUEST_BYTES_MAX},
     server::{RespServer, StepOrder},
-    step::batch::RespBatch,
+    step::{RespStep, batch::RespBatch},
 };
+
+/// A connection sends nothing while this many of its requests wait for their answers.
+const RESP_REQUESTS_IN_FLIGHT_MAX: usize = 32;
+/// Maximum age at which a step is repeated. Later, its stored reply may have expired.
+const RESP_REPEAT_AGE_MAX: Duration =
+    Duration::from_millis(switchboard_engine::limits::VALUE_REPLY_LIFE_MS / 2);
 
 /// Steps of one shard that will have consecutive tickets.
 struct RequestDraft {
@@ -217,5 +221,43 @@ fn note_missing_executor(queue: &mut CommandQueue, position: usize) {
     match queue.step_at(position) {
         Some(queued) if !queued.is_repeat => queued.is_unfit = true,
         _ => queue.give_up(position),
+    }
+}
+
+/// Counts the steps of a connection that would wait for a commit if the store had several shards.
+#[derive(Default)]
+struct SplitForecast {
+    /// The shard of the previous step among very many, if that step is a write in flight.
+    write_shard: Option<u32>,
+    unreported: u32,
+    second_ends_at: Option<Instant>,
+    in_second: u32,
+}
+
+impl SplitForecast {
+    fn note_all_answered(&mut self) {
+        self.write_shard = None;
+    }
+
+    fn note_step(&mut self, step: &RespStep, placement: KeyPlacement) {
+        let shard = KeyPlacement { shards: SHARDS_MAX, ..placement }.shard_of(step.first_key());
+        if self.write_shard.is_some_and(|previous| previous != shard) {
+            self.unreported += 1;
+        }
+        self.write_shard = step.may_write().then_some(shard);
+    }
+
+    fn report(&mut self, values: &NodeValues) {
+        let count = std::mem::take(&mut self.unreported);
+        if count == 0 {
+            return;
+        }
+        let now = Instant::now();
+        if self.second_ends_at.is_none_or(|end| end <= now) {
+            self.second_ends_at = Some(now + Duration::from_secs(1));
+            self.in_second = 0;
+        }
+        self.in_second += count;
+        values.note_steps_behind_writes(count, self.in_second);
     }
 }

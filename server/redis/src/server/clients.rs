@@ -1,13 +1,25 @@
 //! The open connections, and `CLIENT`.
 
-use std::{collections::BTreeMap, net::SocketAddr, ops::RangeInclusive, sync::Arc, time::Instant};
+use std::{
+    collections::BTreeMap,
+    io,
+    net::{Shutdown, SocketAddr},
+    ops::RangeInclusive,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Instant,
+};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use switchboard_process::budget::{ClientAccount, ClientBudget};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    net::TcpStream,
+};
 use tokio_util::sync::CancellationToken;
 
-use super::socket::SharedSocket;
 use crate::{
     RespError, RespReply,
     limits::RESP_NAME_BYTES_MAX,
@@ -161,5 +173,51 @@ impl ClientEntry {
             }
         }
         Ok(RespReply::OK)
+    }
+}
+
+/// The socket of a client, which another thread can cut.
+///
+/// Clones share the socket, and need no further file descriptor. The lock is held for one system call.
+#[derive(Clone)]
+pub(crate) struct SharedSocket(Arc<Mutex<TcpStream>>);
+
+impl SharedSocket {
+    pub(crate) fn new(socket: TcpStream) -> Self {
+        Self(Arc::new(Mutex::new(socket)))
+    }
+
+    /// Ends the connection, even if its event loop hangs in a write to the disk.
+    pub(crate) fn cut(&self) {
+        // This fails if the connection has ended already.
+        let _ = socket2::SockRef::from(&*self.0.lock()).shutdown(Shutdown::Both);
+    }
+}
+
+impl AsyncRead for SharedSocket {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.0.lock()).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for SharedSocket {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut *self.0.lock()).poll_write(context, bytes)
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.0.lock()).poll_flush(context)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.0.lock()).poll_shutdown(context)
     }
 }

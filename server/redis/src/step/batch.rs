@@ -10,30 +10,33 @@ use switchboard_engine::{
     steps::{PendingEffects, StepHalt, StepValues},
 };
 use switchboard_node::{
-    ClientNews, ClientSteps, DataSelection, KeyPlacement, StepCounts, ValueCallError, ValueView,
+    ClientNews, ClientSteps, DataSelection, KeyPlacement, PendingReceivers, StepCounts,
+    ValueCallError, ValueView,
 };
 use switchboard_process::budget::{BudgetShare, Charge, ClientAccount};
 use switchboard_raft::{
-    executor::{AfterCommit, StepAnswer, StepBatch, StepRefusal, StepTime},
+    executor::{AfterCommit, CommitCertainty, StepAnswer, StepBatch, StepRefusal, StepTime},
     limits::{STEP_BYTES_MAX, STEP_REPLY_BYTES_MAX},
 };
+use tokio::runtime::Handle;
 
-use super::{
-    RespStep,
-    encoding::encode_steps,
-    publications::{StepPublisher, announce_before_commit},
-};
+use super::{RespStep, encoding::encode_steps};
 use crate::{
     RespError, RespReply,
     keyspace::{INTERRUPTED, Keyspace, ValueSource},
-    limits::{
-        RESP_INLINE_BYTES_MAX, RESP_INLINE_USE_BYTES, RESP_LARGE_BYTES, RESP_STEP_READ_BYTES_MAX,
-    },
-    lua::shares::CoreShare,
+    limits::RESP_LARGE_BYTES,
+    lua::budget::CoreShare,
     notices::Notice,
     replies::ReplyWriter,
     results::{CONTENDED, MEMORY_FULL, RespResult, expect_sorted_set},
 };
+
+/// A step that reads more runs on a thread of its own.
+const RESP_INLINE_BYTES_MAX: usize = 256 << 10;
+/// No executor takes a step that reads more. All that it has read stays in memory until its end.
+const RESP_STEP_READ_BYTES_MAX: usize = 64 << 20;
+/// Each use of a key counts as a read of this many bytes.
+const RESP_INLINE_USE_BYTES: usize = 256;
 
 pub(crate) struct RespBatch {
     steps: Vec<Arc<RespStep>>,
@@ -294,5 +297,73 @@ impl ValueSource for ShardSource<'_, '_> {
 
     fn ask_for_thread(&mut self) {
         self.values.halt(StepHalt::NeedsThread);
+    }
+}
+
+/// Holds back a step that publishes until the other nodes know its channels. Only a thread can
+/// wait for them, so a step with a new channel runs again on one.
+fn announce_before_commit(news: &Arc<ClientNews>, channels: &[Bytes], values: &mut StepValues<'_>) {
+    let (group, term) = values.group_and_term();
+    if news.has_announced_channels(group, term, channels) || values.is_halted() {
+        return;
+    }
+    if values.context().may_block {
+        Handle::current().block_on(news.announce_channels(group, term, channels));
+    } else {
+        values.halt(StepHalt::NeedsThread);
+    }
+}
+
+/// Lets the leader send the publications of one batch after their commit, in the order of the steps.
+struct StepPublisher {
+    news: Arc<ClientNews>,
+    /// The lock is held to add one, or to take all.
+    sent: Mutex<Vec<SentPublications>>,
+}
+
+struct SentPublications {
+    step_index: usize,
+    publications: Vec<Notice>,
+    receivers: PendingReceivers,
+}
+
+impl StepPublisher {
+    fn new(news: Arc<ClientNews>) -> Arc<Self> {
+        Arc::new(Self { news, sent: Mutex::default() })
+    }
+
+    /// Removes the publications from the reply to a step, so that its origin does not send them too.
+    fn take_from(self: &Arc<Self>, step_index: usize, reply: &mut BytesMut) -> Option<AfterCommit> {
+        let mut rest = reply.split().freeze();
+        let (publications, others): (Vec<_>, Vec<_>) =
+            Notice::take_all(&mut rest).into_iter().partition(Notice::is_publication);
+        others.iter().for_each(|notice| notice.encode(reply));
+        reply.extend_from_slice(&rest);
+        if publications.is_empty() {
+            return None;
+        }
+        let this = Arc::clone(self);
+        Some(Box::new(move |certainty| match certainty {
+            CommitCertainty::Unknown => this.news.note_lost_publications(),
+            CommitCertainty::Committed => {
+                let receivers = this.news.publish(publications.iter().map(Notice::to_news));
+                this.sent.lock().push(SentPublications { step_index, publications, receivers });
+            }
+        }))
+    }
+
+    /// Waits until all nodes have the publications, and puts their receivers before the replies.
+    async fn add_receivers(&self, answer: &mut StepAnswer) {
+        let sent = std::mem::take(&mut *self.sent.lock());
+        for SentPublications { step_index, publications, receivers } in sent {
+            let counts = receivers.count().await;
+            let Some(reply) = answer.replies.get_mut(step_index) else { continue };
+            let mut notices = BytesMut::new();
+            for (publication, count) in publications.iter().zip(counts) {
+                publication.to_receivers(count).encode(&mut notices);
+            }
+            notices.extend_from_slice(reply);
+            *reply = notices.freeze();
+        }
     }
 }

@@ -14,8 +14,9 @@ use switchboard_http::{ApiRequest, ApiResult, ProblemDetails, with_whole_numbers
 use tonic::Status;
 
 use super::{
-    audit::{audit_json, run_audited},
+    audit_json,
     plans::{ActionPlan, OperatorAction, PlannedChange},
+    run_audited,
 };
 use crate::limits;
 

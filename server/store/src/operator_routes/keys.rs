@@ -19,7 +19,7 @@ use switchboard_http::{
 use switchboard_node::{DataSelection, ValueCallError, ValueView, hex};
 use tonic::Status;
 
-use super::audit::{audit_json, run_audited};
+use super::{audit_json, run_audited};
 use crate::limits::{FOUND_KEYS_MAX, SHOWN_FIELDS_MAX, SHOWN_VALUE_BYTES_MAX};
 
 #[derive(Deserialize)]

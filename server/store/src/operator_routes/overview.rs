@@ -1,19 +1,25 @@
-//! `GET /v1/cluster/overview`: everything that the console shows of the cluster, in one answer.
+//! The routes that report on the cluster: its health, the overview of the console, and the deepest
+//! mailboxes.
 
-use std::{future::ready, net::SocketAddr, sync::Arc};
+use std::{collections::BTreeMap, future::ready, net::SocketAddr, sync::Arc};
 
 use futures::future::join_all;
-use serde_json::{Value, json};
-use switchboard_admin::{Admin, event_json, to_audit_record, view::find_problems};
-use switchboard_api::v1;
+use serde_json::{Map, Value, json};
+use switchboard_admin::{
+    Admin, event_json, merge_deepest, to_audit_record,
+    view::{NodeView, ProcessView, ShardView, find_problems},
+};
+use switchboard_api::v1::{self, deepest_mailboxes_response::Mailbox};
 use switchboard_engine::NodeInfo;
-use switchboard_http::{ApiRequest, ApiResult};
+use switchboard_http::{ApiRequest, ApiResult, insert_user};
 use switchboard_node::EventKind;
+use switchboard_raft::NodeId;
 use tokio::time::timeout;
 
-use super::audit::audit_json;
+use super::audit_json;
 use crate::limits;
 
+/// `GET /v1/cluster/overview`: everything that the console shows of the cluster, in one answer.
 pub(super) async fn describe(admin: Arc<Admin>, request: ApiRequest) -> ApiResult {
     let members = admin.replicas.raft().known_nodes();
     let activity = join_all(members.iter().map(|member| poll_activity(&admin, member)));
@@ -74,8 +80,90 @@ fn console_url(grpc_address: &str, http_address: &str) -> Option<String> {
     (is_on_one_machine || !http.ip().is_loopback()).then(|| format!("http://{http}/"))
 }
 
+/// `GET /v1/cluster`: whether the cluster is healthy, and where the shards are.
+pub(super) async fn describe_health(admin: Arc<Admin>) -> ApiResult {
+    let view = admin.collect_view().await;
+    let has_failure = find_problems(&view).iter().any(|problem| problem.is_failure);
+    Ok(json!({
+        "healthy": !has_failure && admin.replicas.explain_idle_cell().is_none(),
+        "nodes": view.nodes.iter().map(node_json).collect::<Vec<_>>(),
+        "shards": view.shards.iter().map(shard_json).collect::<Vec<_>>(),
+        "gateways": view.gateways.iter().map(process_json).collect::<Vec<_>>(),
+        "chats": view.chats.iter().map(process_json).collect::<Vec<_>>(),
+    }))
+}
+
+fn node_json(node: &NodeView) -> Value {
+    json!({
+        "node": node.node,
+        "address": node.address,
+        "reachable": node.reachable,
+        "zone": node.zone,
+        "version": node.version,
+        "disk_almost_full": node.disk_almost_full,
+        "alarms": node.alarms,
+    })
+}
+
+fn shard_json(shard: &ShardView) -> Value {
+    let replicas: Vec<_> = shard.replicas.iter().map(|replica| replica.node).collect();
+    json!({ "shard": shard.shard, "leader": shard.leader, "replicas": replicas })
+}
+
+fn process_json(process: &ProcessView) -> Value {
+    json!({
+        "name": process.name,
+        "address": process.address,
+        "connections": process.connections.unwrap_or(0),
+        "alarms": process.alarms,
+    })
+}
+
+/// `GET /v1/cluster/mailboxes`: the mailboxes in which most messages wait.
+pub(super) async fn list_deepest_mailboxes(admin: Arc<Admin>) -> ApiResult {
+    Ok(admin.mailbox_search.reuse_or(search_mailboxes(&admin)).await)
+}
+
+/// Searches one replica of each shard, and merges the results.
+async fn search_mailboxes(admin: &Admin) -> Value {
+    let view = admin.collect_view().await;
+    let mut shards_by_node = BTreeMap::<NodeId, Vec<u32>>::new();
+    for shard in &view.shards {
+        if let Some(node) = shard.reporting_node {
+            shards_by_node.entry(node).or_default().push(shard.shard);
+        }
+    }
+    let ask = |(node, shards)| {
+        let answer_here = |it| admin.mailbox_search.find_deepest_mailboxes(it);
+        admin.forwarder.ask_node(node, v1::DeepestMailboxesRequest { shards }, answer_here)
+    };
+    let mut deepest = Vec::new();
+    let mut searched = 0;
+    for response in join_all(shards_by_node.into_iter().map(ask)).await.into_iter().flatten() {
+        merge_deepest(&mut deepest, response.mailboxes);
+        searched += response.shards_searched as usize;
+    }
+    json!({
+        "mailboxes": deepest.into_iter().map(mailbox_json).collect::<Vec<_>>(),
+        "shards_missing": view.shards.len().saturating_sub(searched),
+    })
+}
+
+fn mailbox_json(mailbox: Mailbox) -> Value {
+    let device = mailbox.device.unwrap_or_default();
+    let mut object = Map::new();
+    insert_user(&mut object, &device.user);
+    object.insert("device".to_owned(), device.device.into());
+    object.insert("shard".to_owned(), mailbox.shard.into());
+    object.insert("messages".to_owned(), mailbox.messages.into());
+    object.insert("bytes".to_owned(), mailbox.bytes.into());
+    object.insert("oldest_at_ms".to_owned(), mailbox.oldest_at_ms.into());
+    Value::Object(object)
+}
+
 #[cfg(test)]
 mod tests {
+
     use super::*;
 
     #[test]

@@ -1,6 +1,6 @@
 //! Follows the lease of a gateway, and passes the events of its sessions on to its connections.
 
-use std::{convert::Infallible, sync::Arc};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream};
 use switchboard_api::v1::{GatewayEvent, WatchGatewayEventsRequest, gateway_event::Kind};
@@ -20,10 +20,12 @@ use tokio::{
 use tonic::{Status, Streaming};
 
 use super::{Incarnation, RemoteGateway};
-use crate::{
-    Lease, Registration,
-    limits::{SESSION_CHECKS_IN_FLIGHT_MAX, SESSION_POLL_INTERVAL},
-};
+use crate::{Lease, Registration};
+
+/// Sessions that a gateway of the directory looks up at a time, after a gap in its events.
+const SESSION_CHECKS_IN_FLIGHT_MAX: usize = 1_024;
+/// How often a gateway of the directory reads all mailboxes and sessions, while it gets no events.
+const SESSION_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Closes the gateway when the task ends, also with its runtime.
 struct GatewayCloser {
@@ -111,7 +113,8 @@ async fn open_events(
     }
 }
 
-/// A stream needs all shards, and a place at its node. Without one, the shards that work are polled.
+/// Polls the available shards while no stream can be opened. A stream needs all shards, and a node
+/// that has room for it.
 async fn poll_sessions(gateway: &RemoteGateway) -> Infallible {
     sleep(SESSION_POLL_INTERVAL).await;
     let name = &**gateway.table.name();

@@ -7,7 +7,10 @@ use std::collections::{BTreeMap, HashMap, VecDeque, hash_map::Entry};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::{Lane, limits::WATCH_LOOK_UPS_IN_FLIGHT_MAX};
+use crate::Lane;
+
+/// Look-ups in flight for the watches of the directory, in each lane.
+const WATCH_LOOK_UPS_IN_FLIGHT_MAX: usize = 4_096;
 
 /// One attempt to locate a user.
 pub(super) struct LookUpJob {

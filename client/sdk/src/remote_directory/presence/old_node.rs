@@ -22,7 +22,11 @@ use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
 use super::{HEARTBEAT_INTERVAL, PresenceResponses, table::PresenceTable};
-use crate::{limits::OLD_NODE_RECHECK_INTERVAL, nodes::NodeClient, watch::open_session_watch};
+use crate::{nodes::NodeClient, watch::open_session_watch};
+
+/// How often all watched users are located while the node of their stream is of release 0.6.0 or
+/// older. Its streams have no heartbeat, and do not cover other cells.
+const OLD_NODE_RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Ends with an error.
 type SessionEvents = BoxStream<'static, Result<WatchResponse, Status>>;

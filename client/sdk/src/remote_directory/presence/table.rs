@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeSet, HashMap},
     sync::Arc,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -21,11 +22,12 @@ use switchboard_transport::RequestQueue;
 use tokio::time::Instant;
 
 use super::look_up_queue::{LookUpJob, LookUpQueue};
-use crate::{
-    Client,
-    limits::{ENDED_GATEWAYS_MAX, REFUSED_USERS_PAUSE},
-    remote_directory::look_ups::NamedSession,
-};
+use crate::{Client, remote_directory::look_ups::NamedSession};
+
+/// The pause before watched users are offered again to a node that had no room for them.
+const REFUSED_USERS_PAUSE: Duration = Duration::from_secs(5);
+/// Ended gateways that a stream of watches remembers. Each is needed only until all nodes know it.
+const ENDED_GATEWAYS_MAX: usize = 16_384;
 
 /// What all watches of one user share.
 #[derive(Default)]

@@ -14,10 +14,8 @@ use tonic::Status;
 
 use super::Sessions;
 use crate::{
-    batch_request::BatchRequest as _,
+    batch_items::{BatchRequest as _, divide_by_led_shard, propose_items, status_of},
     errors,
-    proposals::{propose_items, status_of},
-    shard_items::divide_by_led_shard,
 };
 
 type RemovalCommand = Result<Command, ItemStatus>;

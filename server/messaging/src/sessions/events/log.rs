@@ -11,6 +11,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
+    ops::RangeInclusive,
     sync::Arc,
 };
 
@@ -18,9 +19,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use switchboard_api::v1::WatchResponse;
 use switchboard_engine::directory::backend::WatchIndex;
+use tokio::sync::Notify;
 
-use super::unread_versions::UnreadVersions;
 use crate::limits;
+
+/// Maximum number of separate places in the event log that a watcher has yet to read. Beyond them, it
+/// also reads the events in between.
+const UNREAD_RANGES_MAX: usize = 256;
 
 const START_SHIFT: u32 = 14;
 /// The difference between the versions of two events in a row.
@@ -232,6 +237,50 @@ impl Drop for LogReader {
         }
         for user in &self.users {
             readers.by_user.remove(user, self.number);
+        }
+    }
+}
+
+/// The versions that one reader has yet to read.
+///
+/// The events stay in the log, so a slow reader costs no
+/// memory, and delays no other.
+#[derive(Default)]
+struct UnreadVersions {
+    /// Ascending. A range may include events of others. Locked after the log.
+    ranges: Mutex<VecDeque<RangeInclusive<u64>>>,
+    added: Notify,
+}
+
+impl UnreadVersions {
+    /// `versions` must not be older than any that were added before.
+    fn add(&self, versions: RangeInclusive<u64>) {
+        let mut ranges = self.ranges.lock();
+        let is_full = ranges.len() >= UNREAD_RANGES_MAX;
+        match ranges.back_mut() {
+            Some(last) if is_full => *last = *last.start()..=*versions.end(),
+            _ => ranges.push_back(versions),
+        }
+        drop(ranges);
+        self.added.notify_one();
+    }
+
+    fn pop(&self) -> Option<RangeInclusive<u64>> {
+        self.ranges.lock().pop_front()
+    }
+
+    /// Puts back the rest of the range that was popped last.
+    fn put_back(&self, versions: RangeInclusive<u64>) {
+        self.ranges.lock().push_front(versions);
+    }
+
+    fn clear(&self) {
+        self.ranges.lock().clear();
+    }
+
+    async fn wait(&self) {
+        while self.ranges.lock().is_empty() {
+            self.added.notified().await;
         }
     }
 }

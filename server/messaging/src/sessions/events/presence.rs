@@ -22,10 +22,12 @@ use super::{
     log::{LogPage, LogReader},
     sources::ShardSet,
 };
-use crate::{
-    errors,
-    limits::{PRESENCE_POLL_INTERVAL, PRESENCE_USER_BYTES},
-};
+use crate::errors;
+
+/// The estimated memory of a user of `PresenceService.Watch`.
+const PRESENCE_USER_BYTES: u64 = 256;
+/// How often a stream names the users whose events do not reach this node.
+const PRESENCE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(PRESENCE_HEARTBEAT_MS);
 
