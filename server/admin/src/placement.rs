@@ -10,7 +10,7 @@
 
 pub(crate) mod host;
 pub(crate) mod moves;
-mod splits;
+pub(crate) mod splits;
 
 use std::{sync::Arc, time::Duration};
 
