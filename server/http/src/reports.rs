@@ -18,11 +18,13 @@ use uuid::Uuid;
 
 use crate::{
     ApiResult, HttpApi,
-    limits::REPORT_SHARDS_IN_FLIGHT_MAX,
     problem::ProblemDetails,
     request::{ApiRequest, insert_bytes},
     users::PATIENCE,
 };
+
+/// How many shards one request asks for their reports at the same time.
+const REPORT_SHARDS_IN_FLIGHT_MAX: usize = 4;
 
 /// The order is by shard, reporter and id. A cursor is the id and the reporter of a page's last
 /// report, so it stays valid when reports are removed.
@@ -51,8 +53,11 @@ pub(crate) async fn list(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
         has_more = page.more || reports.len() > REPORTS_PAGE_MAX;
     }
     reports.truncate(REPORTS_PAGE_MAX);
-    let next_cursor =
-        reports.last().filter(|_| has_more).map(|it| hex(&it.id) + &hex(&it.reporter));
+    let next_cursor = if has_more {
+        reports.last().map(|last| hex(&last.id) + &hex(&last.reporter))
+    } else {
+        None
+    };
     let reports: Vec<_> = reports.into_iter().map(report_json).collect();
     Ok(json!({ "reports": reports, "next_cursor": next_cursor }))
 }

@@ -21,9 +21,8 @@ use switchboard_wire::encode_policy;
 use tonic::Status;
 
 use crate::{
-    batch_request::BatchRequest as _,
+    batch_items::{BatchRequest as _, propose_items, status_of},
     convert, errors,
-    proposals::{propose_items, status_of},
     sessions::notices::GatewayNotices,
 };
 
@@ -148,14 +147,18 @@ fn build_change(
     validate::access_change(&item).map_err(|fault| fault.status())?;
     let mut change = AccessChange::default();
     for entry in &item.entries {
+        let muted = if keeps_mutes && item.is_from_device { entry.muted } else { None };
         let marks = [
             (AccessMark::Blocked, entry.blocked),
             (AccessMark::Allowed, entry.allowed),
             (AccessMark::Forbidden, entry.forbidden),
-            (AccessMark::Muted, entry.muted.filter(|_| keeps_mutes && item.is_from_device)),
+            (AccessMark::Muted, muted),
         ];
-        let with_user = |(mark, is_set): (_, Option<_>)| Some((entry.user.clone(), mark, is_set?));
-        change.marks.extend(marks.into_iter().filter_map(with_user));
+        for (mark, is_set) in marks {
+            if let Some(is_set) = is_set {
+                change.marks.push((entry.user.clone(), mark, is_set));
+            }
+        }
     }
     change.policy = item.policy.map(|_| match item.policy() {
         v1::AccessPolicy::ClusterDefault => AccessPolicy::Unset,

@@ -19,7 +19,7 @@ use switchboard_http::{
 use switchboard_node::{DataSelection, ValueCallError, ValueView, hex};
 use tonic::Status;
 
-use super::audit::{audit_json, run_audited};
+use super::{audit_json, run_audited};
 use crate::limits::{FOUND_KEYS_MAX, SHOWN_FIELDS_MAX, SHOWN_VALUE_BYTES_MAX};
 
 #[derive(Deserialize)]
@@ -135,7 +135,7 @@ fn insert_fields(object: &mut Map<String, Value>, kind: ValueKind, fields: &Fiel
     let mut is_complete = fields.len() <= SHOWN_FIELDS_MAX;
     let mut shown = Vec::new();
     for (name, data) in fields.iter().take(SHOWN_FIELDS_MAX) {
-        let score = SortedSet::decode_score(data).filter(|_| kind == ValueKind::SortedSet);
+        let score = if kind == ValueKind::SortedSet { SortedSet::decode_score(data) } else { None };
         let score = score.map(|score| score.to_string());
         let data = score.as_ref().map_or(data, |score| score.as_bytes());
         let mut field = Map::new();
