@@ -11,11 +11,15 @@ pub use self::definition::script_name;
 pub use crate::{MessageDetails, messenger::AccessPolicy};
 use crate::{
     content::{self, Annotations},
-    limits::WRITTEN_AT_MS_MAX,
     messenger::{self, LocalMessage, MessageState as StoredState, MessengerEvent},
     store::{MarkKind, Page},
     text_ids::{format_message_id, format_user},
 };
+
+/// Maximum timestamp of a message, in Unix milliseconds: the end of the year 9998. Higher
+/// timestamps are lowered to this value, because a sender can choose any time and Python has no
+/// dates after the year 9999.
+const WRITTEN_AT_MS_MAX: u64 = 253_370_764_799_000;
 
 macro_rules! define_types {
     ($($(#[$doc:meta])* $kind:ident $name:ident $body:tt)*) => {

@@ -11,30 +11,31 @@
 
 mod gateway_rotation;
 mod home_cell;
-mod keepalive;
-mod options;
 #[cfg(test)]
 mod tests;
-mod token_renewal;
+mod timers;
 
 use std::{collections::VecDeque, time::Duration};
 
+use bytes::Bytes;
 use switchboard_api::device::v1::{
     ClientFrame, Goodbye, Hello, Ping, Redirect, Renew, ServerFrame, Welcome, client_frame::Frame,
     error::Code, redirect::Reason, server_frame,
 };
 
-pub use self::options::{ConnectorOptions, LoginToken, Now};
 use self::{
     gateway_rotation::GatewayRotation,
     home_cell::{HomeCell, is_downgrade},
-    keepalive::Keepalive,
-    token_renewal::TokenRenewal,
+    timers::{Keepalive, TokenRenewal},
 };
-use crate::{
-    limits::{HOME_OPEN_TIMEOUT, STABLE_CONNECTION_MIN},
-    protocol::{DeviceProtocol, Disconnect, KeyStatus, Login},
-};
+use crate::protocol::{DeviceProtocol, Disconnect, KeyStatus, Login};
+
+/// A connection that has lasted this long resets the backoff. If a gateway closes each connection
+/// at once, the pauses continue to grow.
+const STABLE_CONNECTION_MIN: Duration = Duration::from_secs(1);
+
+/// The timeout for opening a socket to a URL of the home cell.
+const HOME_OPEN_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// What the platform has to do. It reports each failure to [`Connector::fail`].
 #[derive(Debug, PartialEq)]
@@ -454,7 +455,7 @@ impl Connector {
         let (first, longest) = self.options.backoff;
         let whole = first.saturating_mul(1 << self.failures.min(20)).min(longest);
         self.failures = self.failures.saturating_add(1);
-        options::shorten(whole, (self.options.random)())
+        shorten(whole, (self.options.random)())
     }
 }
 
@@ -468,4 +469,65 @@ fn format_timeout(timeout: Duration) -> String {
         0 => format!("{}s", timeout.as_secs()),
         _ => format!("{}ms", timeout.as_millis() as u64),
     }
+}
+
+/// The time of a call.
+#[derive(Clone, Copy, Debug)]
+pub struct Now {
+    /// By a clock that never goes back, since any fixed moment. It may stop during a sleep.
+    pub elapsed: Duration,
+    /// By the wall clock. It is used only to detect a sleep.
+    pub unix_ms: u64,
+}
+
+/// Where login tokens come from.
+#[derive(Clone, Debug)]
+pub enum LoginToken {
+    /// The same token for each login. It may be empty.
+    Fixed(String),
+    /// The application is asked before each login, and before its token expires.
+    Requested {
+        /// The device stops after this many refused logins in a row. `None`: it stops at the first
+        /// invalid token, and never for one that has expired or is not valid yet.
+        refusals_max: Option<u32>,
+    },
+}
+
+impl LoginToken {
+    /// Whether to try again after the last of `refusals` refused logins.
+    fn may_retry(&self, is_temporary: bool, refusals: u32) -> bool {
+        match self {
+            Self::Fixed(_) => false,
+            Self::Requested { refusals_max: None } => is_temporary,
+            Self::Requested { refusals_max: Some(max) } => refusals < *max,
+        }
+    }
+}
+
+/// What a platform tells a [`Connector`].
+#[derive(Clone, Debug)]
+pub struct ConnectorOptions {
+    /// Addresses, in the form that the platform can open.
+    pub gateways: Vec<String>,
+    /// Whether the platform connects to an address that a gateway has named. It may be empty.
+    pub follows_redirect: fn(&str) -> bool,
+    /// The id of the user.
+    pub user: Bytes,
+    /// The number of the device; 0 if the gateway has to assign one.
+    pub device: u16,
+    /// The maximum number of unacknowledged messages; 0 for the default of the gateway.
+    pub window: u32,
+    /// Authenticates the device.
+    pub token: LoginToken,
+    /// The first and the longest pause between attempts.
+    pub backoff: (Duration, Duration),
+    /// The timeout for each step of a login, and for each request for a token.
+    pub connect_timeout: Duration,
+    /// Returns a random number that is at least 0 and below 1.
+    pub random: fn() -> f64,
+}
+
+/// Subtracts up to half of a pause. `Duration::mul_f64` would make the web package larger.
+fn shorten(pause: Duration, random: f64) -> Duration {
+    pause.saturating_sub(Duration::from_micros((pause.as_secs_f64() * random * 500_000.0) as u64))
 }

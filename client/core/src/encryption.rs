@@ -18,7 +18,7 @@
 //! | `padding` | hides the length of a message |
 //! | `device_list` | the devices of a user, signed with the user's key |
 //! | `cipher` | encrypts the database and the backup; the recovery key |
-//! | `safety_number` | the number that two users compare |
+//! | `identity` | the public keys of a device, and the number that two users compare |
 
 mod cipher;
 mod compression;
@@ -31,7 +31,6 @@ mod identity;
 mod keyring;
 mod padding;
 mod ratchets;
-mod safety_number;
 mod signal;
 
 pub(crate) use crate::text_ids::format_hex as hex;
@@ -47,7 +46,7 @@ pub(crate) use extension::{
     EarlierMessages, Extension, Head, Heads, KeyPrefix, Notice, Stamp, TimerSetting, TimerStart,
     TimerStarts, Unblock, Unblocks, Withdrawal, key_prefix,
 };
+pub use identity::SafetyNumber;
 pub use identity::{DeviceIdentity, OneTimeKey};
 pub use keyring::{Keyring, StoredRecord};
-pub use safety_number::SafetyNumber;
 pub(crate) use signal::{SignalContent, SignalKind};

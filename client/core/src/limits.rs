@@ -1,4 +1,4 @@
-//! Bounds of this crate.
+//! The bounds that users meet or that several files share. Any other bound stands beside its use.
 
 use std::time::Duration;
 
@@ -86,23 +86,8 @@ pub const REFILLS_PER_HOUR_MAX: u32 = 8;
 /// take at most half of this device's own rate.
 pub const SIGNALS_PER_MINUTE_MAX: u32 = 150;
 
-/// Changes of the access list that wait for the server. A further one is refused.
-pub(crate) const UNSENT_ACCESS_CHANGES_MAX: usize = 1_024;
-
-/// The newest ends of blocks that a device remembers.
-pub(crate) const UNBLOCKS_MAX: usize = 256;
-
 /// The newest messages of a user that are reported if the application names none.
 pub const LATEST_REPORTED_MAX: usize = 20;
-
-/// A rate limit with such a pause holds back only the messages to one recipient.
-pub(crate) const RECIPIENT_PAUSE_MIN: Duration = Duration::from_secs(2);
-
-/// Beyond this number of such recipients, all messages wait.
-pub(crate) const PAUSED_RECIPIENTS_MAX: usize = 16;
-
-/// The same for unreachable recipients. A gateway closes a connection that has 1,024 of both kinds.
-pub(crate) const UNREACHABLE_RECIPIENTS_MAX: usize = 800;
 
 /// Messages to unreachable recipients that wait for an answer, in addition to [`IN_FLIGHT_MAX`].
 pub(crate) const PROBES_IN_FLIGHT_MAX: usize = 16;
@@ -110,30 +95,12 @@ pub(crate) const PROBES_IN_FLIGHT_MAX: usize = 16;
 /// The messages that have waited for a recipient fill the window only this far.
 pub(crate) const BACKLOG_IN_FLIGHT_MAX: usize = 8;
 
-/// Each refusal makes the pause before the next probe this much longer.
-pub(crate) const PROBE_PAUSE_STEP_MS: u64 = 200;
-
-/// The mean time between any two probes of one kind. It leaves most of the device's rate unused.
-pub(crate) const PROBE_SPACING_MS: u64 = 60;
-
-/// The longest pause between the probes for one user, unless a gateway asks for more.
-pub(crate) const PROBE_PAUSE_MAX_MS: u64 = 60_000;
-
 /// Received messages that wait for the device lists of unreachable senders: half of the default
 /// delivery window. Beyond that, the oldest one becomes a gap, and is requested again.
 pub(crate) const PASSED_MESSAGES_MAX: usize = 32;
 
 /// Ids of earlier messages in one answer, and heads of chains in one message.
 pub(crate) const IDS_PER_NOTICE_MAX: usize = 256;
-
-/// Heads that a device puts into one message. Each has room for the reason of a failure.
-pub(crate) const HEADS_PER_NOTICE_MAX: usize = 64;
-
-/// The newest rows in which a device looks for the heads of chains.
-pub(crate) const HEAD_SEARCH_ROWS_MAX: usize = 50_000;
-
-/// Row ids that stay free before a gap, so that its messages appear in their place.
-pub(crate) const GAP_ROWS_MAX: u64 = 1 << 16;
 
 /// The newest rows of a conversation among which a late message finds its place.
 pub(crate) const SORTED_ROWS_MAX: usize = 2 * MISSING_PER_USER_MAX;
@@ -143,16 +110,6 @@ pub(crate) const SORTED_ROWS_OF_STRANGER_MAX: usize = SCANNED_MESSAGES_MAX;
 /// The longest time for which the store keeps a message. A message that is still not delivered is
 /// repeated, and fails after this time again.
 pub const DELIVERY_WAIT_MS: u64 = 30 * 24 * HOUR_MS;
-
-/// A message that is not delivered after this time makes the sender look for new devices of the
-/// recipient, once an hour.
-pub(crate) const DELIVERY_CHECK_AFTER_MS: u64 = 60_000;
-
-/// Recipients of undelivered messages that are looked up at one tick.
-pub(crate) const DELIVERY_CHECKS_PER_TICK_MAX: usize = 64;
-
-/// The earlier keys of a user that a device remembers, and that a list names.
-pub(crate) const REPLACED_KEYS_MAX: usize = 64;
 
 pub(crate) const HOUR_MS: u64 = 60 * 60 * 1000;
 
@@ -213,12 +170,6 @@ pub const CLOCK_STEP_MAX_MS: u64 = 5 * 60 * 1000;
 /// during a sleep, so they cannot wait for the next expiry.
 pub(crate) const TIMER_CHECK_INTERVAL_MS: u64 = 1_000;
 
-/// How often a device with running timers stores how much time has passed.
-pub(crate) const TIMER_CLOCK_STORE_INTERVAL_MS: u64 = 60_000;
-
-/// The shortest life of a message of release 0.3 whose timer has to be estimated.
-pub(crate) const ESTIMATED_LIFE_MIN_MS: u64 = 60_000;
-
 /// Interval between the typing signals that a device sends while its user types.
 pub const TYPING_INTERVAL_MS: u64 = 3_000;
 
@@ -244,46 +195,16 @@ pub const DEVICE_NAME_BYTES_MAX: usize = 64;
 pub(crate) const ACCOUNT_SETTINGS_MAX: usize = 16 * DEVICES_PER_USER_MAX;
 /// The largest preview of an attachment.
 pub const THUMBNAIL_BYTES_MAX: usize = 32 * 1024;
-/// Messages that one deletion names.
-pub(crate) const DELETED_IDS_MAX: usize = 2_048;
 
 /// A message that is not stored is dropped after this time.
 pub const TRANSIENT_LIFE_MS: u64 = 60_000;
-/// Unfinished uploads that a device remembers. A further one replaces the oldest.
-pub(crate) const UPLOADS_MAX: usize = 256;
 /// Chunks in flight on a fast connection. On a slow one there is one. Two devices together stay
 /// within the requests that a gateway allows their user.
 pub const CHUNKS_IN_FLIGHT_MAX: usize = 16;
-/// A chunk that waits longer than this behind others halves the number of chunks in flight.
-pub(crate) const CHUNK_QUEUE_DELAY_MAX: Duration = Duration::from_millis(250);
-/// No distance explains a longer time for one chunk, so the link is slow.
-pub(crate) const CHUNK_DISTANCE_DELAY_MAX: Duration = Duration::from_secs(2);
-/// On a slow link, this many chunks travel alone before a second one is tried again.
-pub(crate) const CHUNKS_BETWEEN_PROBES: u32 = 16;
-/// The largest picture whose metadata is removed. It is in memory twice for that.
-pub(crate) const PICTURE_BYTES_MAX: u64 = 256 << 20;
-/// Decoders skip stray bytes between the segments of a JPEG. With more, it counts as damaged.
-pub(crate) const JPEG_STRAY_BYTES_MAX: usize = 64;
-/// The levels of boxes in a HEIC or AVIF picture that are searched for metadata.
-pub(crate) const HEIF_DEPTH_MAX: usize = 8;
-/// The largest description of a video's tracks that is read into memory to be cleaned.
-pub(crate) const VIDEO_HEADER_BYTES_MAX: usize = 64 << 20;
-/// The levels of boxes in that description.
+/// The levels of boxes in the description of a video's tracks.
 pub(crate) const VIDEO_DEPTH_MAX: usize = 8;
 /// The boxes at the top level of a video. Each costs a read.
 pub(crate) const VIDEO_BOXES_MAX: usize = 100_000;
-/// The places in a video that are overwritten: two hours with one for each frame.
-pub(crate) const VIDEO_ERASURES_MAX: usize = 1 << 18;
-/// The chunks of picture and sound in a video: five hours with one for each frame and packet.
-pub(crate) const VIDEO_CHUNKS_MAX: usize = 1 << 21;
-/// The tracks of a video in fragments.
-pub(crate) const VIDEO_TRACKS_MAX: usize = 256;
-/// The boxes within one box of a picture or a video.
-pub(crate) const CHILD_BOXES_MAX: usize = 1 << 16;
-/// The shortest time between two updates of the backup.
-pub(crate) const BACKUP_INTERVAL_MS: u64 = 30_000;
-/// The same after a failure.
-pub(crate) const BACKUP_RETRY_MS: u64 = 600_000;
 /// How often one update tries to replace the index.
 pub(crate) const BACKUP_ATTEMPTS_MAX: u32 = 2 * DEVICES_PER_USER_MAX as u32;
 /// The entries of one part of a backup. The rest of a chunk is for its header and encryption.
@@ -292,23 +213,11 @@ pub(crate) const BACKUP_PART_BYTES_MAX: usize = switchboard_api::files::CHUNK_BY
 /// Events of the connection and calls of the application that share one transaction.
 pub const INPUTS_PER_TRANSACTION_MAX: usize = 64;
 
-/// Messages that are loaded for one part of the history.
-pub(crate) const HISTORY_MESSAGES_MAX: usize = 512;
-
 /// Messages that a search or a migration loads at once.
 pub(crate) const SCANNED_MESSAGES_MAX: usize = 250;
 
 /// How often a device retries the work that is waiting for the keys of other users.
 pub(crate) const TICK_INTERVAL_MS: u64 = 30_000;
-
-/// The interval of ticks while a message waits for the first keys of its recipient.
-pub(crate) const QUICK_TICK_INTERVAL_MS: u64 = 2_000;
-
-/// After this many quick ticks, the normal interval applies again.
-pub(crate) const QUICK_TICKS_MAX: u32 = 150;
-
-/// Pause after the database could not be written.
-pub(crate) const STORAGE_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// The timeout for each step of a login: getting the login token, connecting, and waiting for the
 /// `Welcome` of the gateway.
@@ -320,42 +229,11 @@ pub const BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// The longest pause between attempts to connect.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
-/// A connection that has lasted this long resets the backoff. If a gateway closes each connection
-/// at once, the pauses continue to grow.
-pub(crate) const STABLE_CONNECTION_MIN: Duration = Duration::from_secs(1);
-
-/// Redirects to another cell that a device follows for one login.
-pub(crate) const HOME_REDIRECTS_MAX: u32 = 3;
-
-/// URLs of its user's cell that a device tries before it uses a configured gateway.
-pub(crate) const HOME_ATTEMPTS_MAX: usize = 3;
-
-/// The timeout for opening a socket to such a URL.
-pub(crate) const HOME_OPEN_TIMEOUT: Duration = Duration::from_secs(4);
-
-/// A device that has not reached its user's cell tries again after at most this time.
-pub(crate) const HOME_RETRY_PAUSE: Duration = Duration::from_secs(300);
-
-/// How often that pause doubles: up to 21 hours.
-pub(crate) const HOME_RETRY_DOUBLINGS_MAX: u32 = 8;
-
 /// The shortest pause after a failed renewal of a login token.
 pub const TOKEN_RETRY_MIN: Duration = Duration::from_secs(5);
 
 /// The keepalive interval, if the gateway does not name one.
 pub const KEEPALIVE_DEFAULT: Duration = Duration::from_secs(30);
-
-/// A device closes its connection after this number of keepalive intervals without a frame.
-pub(crate) const SILENT_KEEPALIVES_MAX: u32 = 2;
-
-/// A ping that is this late shows that the device has slept. Hidden pages run their timers once a
-/// minute.
-pub(crate) const SLEEP_MIN_MS: u64 = 180_000;
-
-/// Maximum timestamp of a message, in Unix milliseconds: the end of the year 9998. Higher
-/// timestamps are lowered to this value, because a sender can choose any time and Python has no
-/// dates after the year 9999.
-pub(crate) const WRITTEN_AT_MS_MAX: u64 = 253_370_764_799_000;
 
 const _: () = {
     assert!(TICK_INTERVAL_MS < CLOCK_STEP_MAX_MS);

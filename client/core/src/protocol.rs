@@ -18,7 +18,6 @@ mod key_requests;
 mod outbox;
 mod read_receipts;
 mod retry;
-mod seq_set;
 #[cfg(test)]
 mod tests;
 
@@ -53,8 +52,11 @@ pub use self::{
 };
 use crate::{
     encryption::FrankingTag,
-    limits::{EVENTS_BEFORE_SIGNAL_MAX, RECIPIENT_PAUSE_MIN, UNSENT_SIGNALS_MAX},
+    limits::{EVENTS_BEFORE_SIGNAL_MAX, UNSENT_SIGNALS_MAX},
 };
+
+/// A rate limit with at least this pause holds back only the messages to one recipient.
+const RECIPIENT_PAUSE_MIN: Duration = Duration::from_secs(2);
 
 /// The protocol state of a device, across connections.
 #[derive(Debug)]
@@ -339,7 +341,7 @@ impl DeviceProtocol {
     pub fn take_event(&mut self) -> Option<Event> {
         let (event, seq) = self.events.pop_front()?;
         let is_held = self.holds_receipts && matches!(event, Event::Receipt { .. });
-        if let Some(seq) = seq.filter(|_| !is_held) {
+        if !is_held && let Some(seq) = seq {
             self.acknowledge(seq);
         }
         Some(event)

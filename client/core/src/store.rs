@@ -13,7 +13,6 @@ mod chains;
 mod order;
 mod queries;
 mod rows;
-mod search_text;
 mod stored_message;
 mod timers;
 
@@ -21,9 +20,8 @@ use std::cell::{Cell, RefCell};
 
 pub(crate) use self::amendments::{RowChange, settings_key};
 pub use self::{
-    queries::{Mark, MarkKind, Page},
+    queries::{Decompose, Mark, MarkKind, Page},
     rows::{MessageRow, RecordRow, Rows},
-    search_text::Decompose,
 };
 use self::{
     stored_message::{StoredMessage, is_without_text},
@@ -32,10 +30,13 @@ use self::{
 pub use crate::encryption::Cipher;
 use crate::{
     encryption::{Stamp, StoredRecord, StoredStateError},
-    limits::{GAP_ROWS_MAX, SCANNED_MESSAGES_MAX},
+    limits::SCANNED_MESSAGES_MAX,
     messenger::{LocalMessage, MessageKey, MessageState},
     text_ids::{format_message_id, format_user},
 };
+
+/// Row ids that stay free before a gap, so that its messages appear in their place.
+const GAP_ROWS_MAX: u64 = 1 << 16;
 
 /// Ids up to this value are reserved for history from another device, so that the history sorts
 /// before all other messages.

@@ -5,10 +5,19 @@
 
 use std::time::Duration;
 
-use super::options::shorten;
-use crate::limits::{
-    HOME_ATTEMPTS_MAX, HOME_REDIRECTS_MAX, HOME_RETRY_DOUBLINGS_MAX, HOME_RETRY_PAUSE,
-};
+use super::shorten;
+
+/// Redirects to another cell that a device follows for one login.
+const HOME_REDIRECTS_MAX: u32 = 3;
+
+/// URLs of its user's cell that a device tries before it uses a configured gateway.
+const HOME_ATTEMPTS_MAX: usize = 3;
+
+/// A device that has not reached its user's cell tries again after at most this time.
+const HOME_RETRY_PAUSE: Duration = Duration::from_secs(300);
+
+/// How often [`HOME_RETRY_PAUSE`] doubles: up to 21 hours.
+const HOME_RETRY_DOUBLINGS_MAX: u32 = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct HomeCell {
@@ -58,7 +67,7 @@ impl HomeCell {
 
     /// The URL of the current attempt, or else of the next one. `None`: a configured gateway.
     pub(super) fn url(&self) -> Option<&String> {
-        self.urls.get(self.position).filter(|_| self.attempts_left > 0)
+        if self.attempts_left > 0 { self.urls.get(self.position) } else { None }
     }
 
     pub(super) fn accepts_redirect(&self) -> bool {

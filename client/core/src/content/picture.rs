@@ -13,7 +13,9 @@ mod video;
 
 pub use self::video::VideoCleaner;
 use super::ContentError;
-use crate::limits::PICTURE_BYTES_MAX;
+
+/// The largest picture whose metadata is removed. It is in memory twice for that.
+const PICTURE_BYTES_MAX: u64 = 256 << 20;
 
 /// [`classify`] needs this much of a file.
 pub const SIGNATURE_BYTES: usize = 64;

@@ -242,13 +242,13 @@ impl Content {
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let ContentMessage { to_user, written_at_ms, kind, repeats, details } =
             ContentMessage::decode(bytes).ok()?;
-        let repeats = match repeats.is_empty() {
-            true => None,
-            false => Some(repeats.try_into().ok()?),
-        };
-        let from_text = |text: String| match details.is_empty() {
-            true => ContentKind::Text(text),
-            false => ContentKind::Data(DetailedText { text: &text, details: &details }.pack()),
+        let repeats = if repeats.is_empty() { None } else { Some(repeats.try_into().ok()?) };
+        let from_text = |text: String| {
+            if details.is_empty() {
+                ContentKind::Text(text)
+            } else {
+                ContentKind::Data(DetailedText { text: &text, details: &details }.pack())
+            }
         };
         let kind = match kind? {
             KindMessage::Text(text) => from_text(text),

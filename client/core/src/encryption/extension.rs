@@ -96,12 +96,15 @@ impl Stamp {
 
     /// The life of a disappearing message whose timer has not started.
     pub(crate) fn unstarted_life_ms(&self) -> Option<u64> {
-        self.life_ms().filter(|_| !self.has_timer_started)
+        if self.has_timer_started { None } else { self.life_ms() }
     }
 
     /// When the timer has started, by the servers' clock; 0 if it has ended.
     pub(crate) fn timer_started_at_ms(&self) -> Option<u64> {
-        let life_ms = self.life_ms().filter(|_| self.has_timer_started)?;
+        if !self.has_timer_started {
+            return None;
+        }
+        let life_ms = self.life_ms()?;
         Some(self.expires_at_ms.saturating_sub(life_ms))
     }
 
@@ -124,7 +127,10 @@ impl Stamp {
 
     /// The previous message that a device should have. `is_own`: it is a device of the sender.
     pub(crate) fn previous_for(&self, is_own: bool) -> Option<[u8; 16]> {
-        self.previous[..].try_into().ok().filter(|_| is_own || !self.is_first_for_key)
+        if self.is_first_for_key && !is_own {
+            return None;
+        }
+        self.previous[..].try_into().ok()
     }
 }
 

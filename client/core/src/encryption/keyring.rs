@@ -44,7 +44,8 @@ impl std::fmt::Debug for StoredRecord {
 /// use switchboard_core::{Content, ContentKind, Keyring, MessageHeader};
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// let (mut alice, mut bob) = (Keyring::new(1), Keyring::new(1));
+/// let mut alice = Keyring::new(1);
+/// let mut bob = Keyring::new(1);
 /// // Bob publishes this key, and Alice claims it.
 /// let key = bob.create_one_time_keys(1)[0];
 /// alice.start_session(b"bob", &bob.identity(), &key)?;

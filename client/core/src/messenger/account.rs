@@ -3,16 +3,13 @@
 //! The first device of a user creates the user's key and the list of devices. A later device shows
 //! a link code, with which a linked device adds it to the list.
 
-mod link_code;
 mod own_list;
 mod stored;
 
 use switchboard_api::{device::v1::key_request::Request, v1};
 use thiserror::Error;
+use vodozemac::{Curve25519PublicKey, base64_decode, base64_encode};
 
-use self::link_code::LinkCode;
-pub use self::link_code::{LinkCodeError, device_in_link_code};
-pub(crate) use self::stored::StoredAccount;
 use super::{
     contacts::{Contacts, HourCounter},
     io::{KeyRequestPurpose, MessengerIo},
@@ -26,6 +23,8 @@ use crate::{
     },
     protocol::KeyStatus,
 };
+
+pub(crate) use self::stored::StoredAccount;
 
 /// Why a device is not removed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -282,7 +281,8 @@ impl Account {
         if !self.is_linked(contacts) {
             return Err(LinkCodeError::NotLinked);
         }
-        if let Some(source) = self.stored.history_source().filter(|_| self.awaits_history(contacts))
+        if let Some(source) = self.stored.history_source()
+            && self.awaits_history(contacts)
         {
             return Err(LinkCodeError::HistoryIncomplete { device: source.device });
         }
@@ -306,7 +306,10 @@ impl Account {
     /// The keys of a device of this user, from the unconfirmed list. An unlinked device needs them
     /// to decrypt the `UserKeyTransfer`.
     pub(crate) fn unconfirmed_device(&self, user: &[u8], device: u16) -> Option<DeviceIdentity> {
-        let list = self.unconfirmed_list.as_ref().filter(|_| user == self.user())?;
+        let list = self.unconfirmed_list.as_ref()?;
+        if user != self.user() {
+            return None;
+        }
         list.devices.iter().find(|it| it.device == device).copied()
     }
 
@@ -347,4 +350,92 @@ impl Account {
     pub(crate) fn stop_awaiting_history(&mut self) {
         self.stored.set_history_source(None);
     }
+}
+
+const PREFIX: &str = "switchboard-link:";
+
+/// Why a device was not linked.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum LinkCodeError {
+    /// The text is not a link code.
+    #[error("not a link code: copy the whole text that the new device shows")]
+    Malformed,
+    /// This device cannot link others, because it is not linked itself.
+    #[error("this device does not belong to the account yet: link it first")]
+    NotLinked,
+    /// This device lacks a part of the history, so it cannot pass it on.
+    #[error(
+        "device {device} has not sent all earlier messages to this device yet: connect both and \
+         wait, or remove device {device} if it is lost"
+    )]
+    HistoryIncomplete {
+        /// The device that has linked this one.
+        device: u16,
+    },
+    /// This device itself has shown the code.
+    #[error("this device has shown the code itself: enter it on another device")]
+    OwnCode,
+    /// The new device has the number of this device.
+    #[error(
+        "the new device has the number of this device, {device}: start it again with another \
+         number and an empty directory"
+    )]
+    SameNumber {
+        /// The number.
+        device: u16,
+    },
+    /// The code belongs to a device of another user.
+    #[error("the code belongs to a device of {user}: only that user can link it")]
+    OtherUser {
+        /// The user id. Bytes that are not printable ASCII are escaped.
+        user: String,
+    },
+    /// The user has the maximum number of devices.
+    #[error("the user has {DEVICES_PER_USER_MAX} devices: remove one first")]
+    TooManyDevices,
+}
+
+/// The content of a link code. Its bytes are the fields in this order.
+struct LinkCode {
+    identity: DeviceIdentity,
+    /// The linking device sends this secret back, to prove that it has seen the code.
+    secret: [u8; 16],
+    /// The linking device starts an encryption session with this key. So the new device need not
+    /// publish keys. Publishing could overwrite the keys of an old device with the same number.
+    session_key: Curve25519PublicKey,
+    user: Vec<u8>,
+}
+
+impl LinkCode {
+    fn encode(&self) -> String {
+        let identity = self.identity.to_bytes();
+        let parts = [&identity[..], &self.secret, self.session_key.as_bytes(), &self.user[..]];
+        format!("{PREFIX}{}", base64_encode(parts.concat()))
+    }
+
+    fn decode(code: &str) -> Result<Self, LinkCodeError> {
+        let encoded = code.trim().strip_prefix(PREFIX).ok_or(LinkCodeError::Malformed)?;
+        let bytes = base64_decode(encoded).map_err(|_| LinkCodeError::Malformed)?;
+        Self::from_bytes(&bytes).ok_or(LinkCodeError::Malformed)
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        let (identity, rest) = bytes.split_at_checked(DeviceIdentity::BYTES)?;
+        let (secret, rest) = rest.split_first_chunk()?;
+        let (session_key, user) = rest.split_first_chunk::<32>()?;
+        Some(Self {
+            identity: DeviceIdentity::from_bytes(identity)?,
+            secret: *secret,
+            session_key: Curve25519PublicKey::from_bytes(*session_key),
+            user: user.to_vec(),
+        })
+    }
+}
+
+/// Returns the device number in a link code.
+///
+/// # Errors
+/// When the text is not a link code.
+pub fn device_in_link_code(code: &str) -> Result<u16, LinkCodeError> {
+    LinkCode::decode(code).map(|code| code.identity.device)
 }

@@ -9,8 +9,6 @@
 
 mod format;
 mod recovery;
-mod search;
-mod status;
 
 use std::ops::Range;
 
@@ -22,18 +20,10 @@ use switchboard_api::{
     },
     files::BACKUP_PARTS_MAX,
 };
+use thiserror::Error;
 
-pub use self::status::{RecoveryError, RecoveryStatus};
-use self::{
-    format::{
-        BackupIndex, BackupRecord, DeviceSection, RowRange, encode_state, has_index, key_version_of,
-    },
-    status::check_response,
-};
-pub(crate) use self::{
-    format::{BackupSettings, PartRows},
-    recovery::{Join, Recovery},
-    search::BackupSearch,
+use self::format::{
+    BackupIndex, BackupRecord, DeviceSection, RowRange, encode_state, has_index, key_version_of,
 };
 use super::{
     account::Account,
@@ -44,8 +34,19 @@ use super::{
 use crate::{
     content::{Amendment, AmendmentKind},
     encryption::{Cipher, RecoveryKey, StoredRecord, key_prefix, random_bytes},
-    limits::{BACKUP_ATTEMPTS_MAX, BACKUP_INTERVAL_MS, BACKUP_RETRY_MS},
+    limits::BACKUP_ATTEMPTS_MAX,
 };
+
+pub(crate) use self::{
+    format::{BackupSettings, PartRows},
+    recovery::{BackupSearch, Join, Recovery},
+};
+
+/// The shortest time between two updates of the backup.
+const BACKUP_INTERVAL_MS: u64 = 30_000;
+
+/// The pause after an update of the backup has failed.
+const BACKUP_RETRY_MS: u64 = 600_000;
 
 const RECORD_NAME: &str = "backup";
 
@@ -183,10 +184,12 @@ impl Backup {
         contacts: &Contacts,
         io: &mut MessengerIo,
     ) -> Option<Amendment> {
-        let Some(user_key) = account.user_key().filter(|_| self.may_back_up(account, contacts))
-        else {
-            self.end(Some(RecoveryError::NotLinked), io);
-            return None;
+        let user_key = match account.user_key() {
+            Some(user_key) if self.may_back_up(account, contacts) => user_key,
+            _ => {
+                self.end(Some(RecoveryError::NotLinked), io);
+                return None;
+            }
         };
         let new_key = [&random_bytes()[..20], &key_prefix(user_key.public_key())].concat();
         let mut amendment =
@@ -422,5 +425,62 @@ impl Backup {
         (stored.is_requested, stored.needs_key) = (false, false);
         stored.failure = failure.map(|it| it as u32);
         io.emit(MessengerEvent::RecoveryChanged);
+    }
+}
+
+/// Why a backup was not written or restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error, prost::Enumeration)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the texts describe them")]
+pub enum RecoveryError {
+    #[error("the server has refused the backup, or this device")]
+    Refused = 0,
+    #[error("not a recovery key: check it for typing errors")]
+    MalformedKey = 1,
+    #[error("wrong recovery key: the backup of this user has another one")]
+    WrongKey = 2,
+    #[error("this user has no backup")]
+    NoBackup = 3,
+    #[error("the account was reset after the backup: link this device, or reset the account again")]
+    AccountReset = 4,
+    #[error("the account has 16 devices: restore with the number of a lost one")]
+    TooManyDevices = 5,
+    #[error("this device does not have the account and its history yet")]
+    NotLinked = 6,
+    #[error("the server has no room for the backup")]
+    NoRoom = 7,
+    #[error("parts of the backup are missing or damaged: the rest is restored")]
+    Incomplete = 8,
+    #[error(
+        "this user has a backup with another recovery key: restore it, or replace it by asking for a new key"
+    )]
+    BackupExists = 9,
+}
+
+/// The state of recovery on one device.
+#[derive(Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RecoveryStatus {
+    /// The recovery key. `None` while recovery is off.
+    pub key: Option<String>,
+    /// Whether a backup or a restore that the application has asked for is still running.
+    pub is_busy: bool,
+    /// Whether this device has changes that the backup lacks.
+    pub is_behind: bool,
+    /// Why the last backup or restore has failed.
+    pub failure: Option<RecoveryError>,
+}
+
+impl std::fmt::Debug for RecoveryStatus {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RecoveryStatus").field("failure", &self.failure).finish_non_exhaustive()
+    }
+}
+
+fn check_response(response: Result<Response, String>) -> Result<FileResponse, RecoveryError> {
+    let Ok(Response::File(response)) = response else { return Err(RecoveryError::Refused) };
+    match Outcome::try_from(response.outcome).or(Err(RecoveryError::Refused))? {
+        Outcome::QuotaExceeded | Outcome::StorageFull => Err(RecoveryError::NoRoom),
+        Outcome::Done | Outcome::NotFound | Outcome::Conflict => Ok(response),
     }
 }

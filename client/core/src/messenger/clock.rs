@@ -95,14 +95,16 @@ impl TimerClock {
 
     /// Learns the time of the servers at a login.
     pub(crate) fn compare(&mut self, server_ms: u64) -> Option<ClockCorrection> {
-        let jumped_at_ms = self.jumped_at_ms.take().filter(|_| self.server_ahead_ms.is_some());
-        let correction = jumped_at_ms.map(|after_ms| {
+        let mut correction = None;
+        if let Some(after_ms) = self.jumped_at_ms.take()
+            && self.server_ahead_ms.is_some()
+        {
             // The time before the jump has passed, even if the servers' clock was set back.
             let now_ms = self.time_of_server(server_ms).max(after_ms);
             let by_ms = now_ms.wrapping_sub(self.now_ms).cast_signed();
             self.now_ms = now_ms;
-            ClockCorrection { after_ms, by_ms }
-        });
+            correction = Some(ClockCorrection { after_ms, by_ms });
+        }
         self.server_ahead_ms = Some(server_ms.wrapping_sub(self.now_ms).cast_signed());
         correction
     }

@@ -216,9 +216,10 @@ impl DeviceSetups {
             let encoded = sent.map_or_else(Vec::new, encode_for_history);
             let user = message.as_ref().map_or(&[][..], |(message, _)| &message.conversation[..]);
             let is_included = part.contacts.iter().any(|contact| contact.user == user);
-            let contact = match is_included || user == io.user() {
-                true => None,
-                false => contacts.get(user).and_then(|it| it.to_known(user)),
+            let contact = if is_included || user == io.user() {
+                None
+            } else {
+                contacts.get(user).and_then(|it| it.to_known(user))
             };
             bytes += encoded.len() + contact.as_ref().map_or(0, |it| it.device_list.len());
             if bytes > HISTORY_PART_BYTES && !part.messages.is_empty() {
@@ -287,10 +288,7 @@ pub(crate) fn encode_for_history((message, stamp): &StampedMessage) -> Vec<u8> {
     }
     encoded.extend(Extension { stamp: stamp.clone(), notice: None }.encode_to_vec());
     encoded.push(state_at_new_device(message.state) as u8);
-    match encoded.len() > HISTORY_MESSAGE_BYTES_MAX {
-        true => Vec::new(),
-        false => encoded,
-    }
+    if encoded.len() > HISTORY_MESSAGE_BYTES_MAX { Vec::new() } else { encoded }
 }
 
 /// Stores the messages of a part of the history or of a backup.

@@ -261,7 +261,7 @@ impl LocalMessage {
 
     /// `None` for an unencrypted message, because the server could have forged it.
     pub(crate) fn amendment(&self) -> Option<Amendment> {
-        self.body.extras().amendment.filter(|_| self.is_encrypted)
+        if self.is_encrypted { self.body.extras().amendment } else { None }
     }
 
     /// The content to encrypt. `None` for a body that this device could not read.
@@ -298,10 +298,12 @@ impl SendAttempt {
     /// A retry that still waits does not count, because it may never leave its device.
     pub(crate) fn last_of(message: &LocalMessage, stamp: Option<&Stamp>) -> Self {
         let attempt = Self::new(stamp, message.refusal.clone());
-        match attempt.retries.checked_sub(1).filter(|_| message.state == MessageState::Waiting) {
-            Some(retries) => Self { retries, refusal: Some("it waits to be sent again".into()) },
-            None => attempt,
+        if message.state == MessageState::Waiting
+            && let Some(retries) = attempt.retries.checked_sub(1)
+        {
+            return Self { retries, refusal: Some("it waits to be sent again".into()) };
         }
+        attempt
     }
 
     pub(crate) fn is_failure_or_retry(&self) -> bool {

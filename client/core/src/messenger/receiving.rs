@@ -141,9 +141,8 @@ impl ReceivedMessage {
     ) -> Option<Stamp> {
         let stamp = stamp.or_else(|| proof.is_some().then(Stamp::default))?;
         let (proof, file_proof) = proof.unwrap_or_default();
-        let previous = stamp
-            .previous_for(false)
-            .filter(|_| !access.is_before_unblock(&self.from_user, stamp.previous_at_ms));
+        let was_blocked = access.is_before_unblock(&self.from_user, stamp.previous_at_ms);
+        let previous = if was_blocked { None } else { stamp.previous_for(false) };
         Some(Stamp {
             previous: previous.map(Vec::from).unwrap_or_default(),
             proof,
@@ -177,10 +176,13 @@ impl ReceivedMessage {
         if !is_envelope(&self.body) {
             return Some(self.to_local(false, MessageState::Unread, to_body(self.body.clone())));
         }
-        let copy = back_end_copy::decode(&self.body).filter(|_| self.from_user == own_user)?;
+        if self.from_user != own_user {
+            return None;
+        }
+        let copy = back_end_copy::decode(&self.body)?;
         let mut message = self.to_local(false, MessageState::Sent, to_body(copy.body));
-        (message.key.message_id, message.conversation) =
-            (copy.message_id.try_into().ok()?, copy.to_user);
+        message.key.message_id = copy.message_id.try_into().ok()?;
+        message.conversation = copy.to_user;
         Some(message)
     }
 
@@ -234,8 +236,11 @@ pub(crate) fn accept_stamp(
 ) {
     let LocalMessage { key, conversation, .. } = message;
     io.learn_attempt(key, SendAttempt::new(stamp.as_ref(), None));
+    let Some(mut stamp) = stamp else { return };
     // The first text with this key stays, and must not get the proof of another one.
-    let Some(mut stamp) = stamp.filter(|_| !io.has_emitted_message(key)) else { return };
+    if io.has_emitted_message(key) {
+        return;
+    }
     let started_at_ms = stamp.timer_started_at_ms().unwrap_or(stored_at_ms);
     // No time of another user decides when the message disappears here.
     let deadline_ms = std::mem::take(&mut stamp.expires_at_ms);

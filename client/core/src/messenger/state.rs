@@ -3,20 +3,16 @@
 //! | file | calls |
 //! |---|---|
 //! | this one | the connection, ticks, the responses of the store, and the access list |
-//! | `account` | devices and keys, linking |
-//! | `account_settings` | read receipts and the names of devices |
+//! | `account` | devices and keys, linking, the backup |
 //! | `sending` | writing, the gateway's answers, signals, uploads and reports |
 //! | `receiving` | received messages and receipts, showing |
 //! | `repair` | notices, requests and repeats |
-//! | `recovery` | the backup |
-//! | `settings` | timers of messages, and muted conversations |
+//! | `settings` | timers of messages, muted conversations, read receipts and the names of devices |
 //! | `loading` | the state from the database |
 
 mod account;
-mod account_settings;
 mod loading;
 mod receiving;
-mod recovery;
 mod repair;
 mod sending;
 mod settings;
@@ -221,7 +217,8 @@ impl MessengerState {
             }
             KeyRequestPurpose::ChangeList { list, removed } => {
                 let (status, failure) = account::read_status(response);
-                account.end_list_change(removed.filter(|_| status == ItemStatus::Ok), contacts, io);
+                let removed = if status == ItemStatus::Ok { removed } else { None };
+                account.end_list_change(removed, contacts, io);
                 self.receive_own_status(status, failure, Some(list));
             }
             KeyRequestPurpose::ReadAccess(reading) => {

@@ -6,9 +6,16 @@
 
 use std::time::Duration;
 
-use crate::limits::{
-    CHUNK_DISTANCE_DELAY_MAX, CHUNK_QUEUE_DELAY_MAX, CHUNKS_BETWEEN_PROBES, CHUNKS_IN_FLIGHT_MAX,
-};
+use crate::limits::CHUNKS_IN_FLIGHT_MAX;
+
+/// A chunk that waits longer than this behind others halves the number of chunks in flight.
+const CHUNK_QUEUE_DELAY_MAX: Duration = Duration::from_millis(250);
+
+/// No distance explains a longer time for one chunk, so the link is slow.
+const CHUNK_DISTANCE_DELAY_MAX: Duration = Duration::from_secs(2);
+
+/// On a slow link, this many chunks travel alone before a second one is tried again.
+const CHUNKS_BETWEEN_PROBES: u32 = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct ChunkWindow {

@@ -102,14 +102,15 @@ impl KeyRequests {
                 Code::RateLimited | Code::Overloaded | Code::Unavailable => {
                     let probes = self.pending.len();
                     let pending = &mut self.pending[position];
-                    let user = pending.user().filter(|_| error.code() == Code::Unavailable);
+                    let is_unreachable = error.code() == Code::Unavailable;
+                    let user = if is_unreachable { pending.user() } else { None };
                     let is_first = !pending.backoff.was_refused();
                     let mut pause = retry_after(error.retry_after_ms);
                     if user.is_some() {
                         pause = pending.backoff.next_pause(pause, probes);
                     }
                     pending.due_at = now + pause;
-                    return user.filter(|_| is_first);
+                    return if is_first { user } else { None };
                 }
                 code => Err(SendError::Refused { code, message: error.message }),
             },

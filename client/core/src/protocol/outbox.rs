@@ -12,21 +12,34 @@
 //!
 //! An outbox that is stored on disk has to follow the same rules for the order and for removing
 //! messages. It need not store `next`, which belongs to the connection.
-
-mod unreachable;
+//!
+//! Messages to unreachable recipients stay out of the way of all others. Only the oldest message to
+//! such a recipient is repeated, as a *probe* outside the window. When it is accepted or refused
+//! permanently, the later ones return to the window. They do so a few at a time, so that new
+//! messages to others pass them.
 
 use std::{collections::VecDeque, time::Duration};
 
 use bytes::Bytes;
 
-use self::unreachable::UnreachableRecipient;
 use super::{
     Callback,
     event::{Accepted, SendError},
 };
-use crate::limits::{
-    ANSWER_TIMEOUT, IN_FLIGHT_BYTES_MAX, IN_FLIGHT_MAX, OUTBOX_MAX, PAUSED_RECIPIENTS_MAX,
+use crate::{
+    limits::{
+        ANSWER_TIMEOUT, BACKLOG_IN_FLIGHT_MAX, IN_FLIGHT_BYTES_MAX, IN_FLIGHT_MAX, OUTBOX_MAX,
+        PROBES_IN_FLIGHT_MAX,
+    },
+    protocol::retry::ProbeBackoff,
 };
+
+/// Recipients that a rate limit has paused. Beyond this number, all messages wait.
+const PAUSED_RECIPIENTS_MAX: usize = 16;
+
+/// Unreachable recipients. Beyond this number, all messages wait. A gateway closes a connection
+/// that has 1,024 paused and unreachable recipients.
+const UNREACHABLE_RECIPIENTS_MAX: usize = 800;
 
 /// A message to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -209,8 +222,10 @@ impl Outbox {
     /// Like [`Self::postpone`], but messages to other users pass: the limit may be that of new
     /// recipients. Returns false if nothing has changed.
     pub(crate) fn pause_recipient(&mut self, message_id: &[u8], until: Duration) -> bool {
-        let has_room = self.paused_recipients.len() < PAUSED_RECIPIENTS_MAX;
-        let Some(first) = self.find(message_id).filter(|_| has_room) else { return false };
+        if self.paused_recipients.len() >= PAUSED_RECIPIENTS_MAX {
+            return false;
+        }
+        let Some(first) = self.find(message_id) else { return false };
         let user = self.entries[first].outgoing.to_user.clone();
         self.set_aside_from(first, &user);
         self.paused_recipients.push(user);
@@ -233,7 +248,9 @@ impl Outbox {
             }
             self.set_aside.push_front(entry);
         }
-        self.overdue_at = self.overdue_at.filter(|_| self.next > 0);
+        if self.next == 0 {
+            self.overdue_at = None;
+        }
     }
 
     fn resume_recipients(&mut self) {
@@ -253,7 +270,8 @@ impl Outbox {
 
     /// Returns when to call [`Outbox::next_to_send`] again if nothing else happens.
     pub(crate) fn wake_at(&self) -> Option<Duration> {
-        let pause_end = self.paused_until.filter(|_| self.next < self.entries.len());
+        let has_unsent = self.next < self.entries.len();
+        let pause_end = if has_unsent { self.paused_until } else { None };
         // A new connection sends its probes without a timer.
         let probe_at = self.next_probe().map(|(at, _)| at).filter(|at| !at.is_zero());
         [pause_end, self.overdue_at, self.recipients_resume_at, probe_at]
@@ -291,6 +309,122 @@ impl Outbox {
     /// Searches from the front, because gateways answer roughly in the order of sending.
     fn find(&self, message_id: &[u8]) -> Option<usize> {
         self.entries.iter().position(|entry| entry.outgoing.message_id == message_id)
+    }
+
+    /// Takes all messages to the recipient of this one out of the window.
+    pub(crate) fn mark_unreachable(&mut self, message_id: &[u8]) {
+        if self.unreachable.len() >= UNREACHABLE_RECIPIENTS_MAX {
+            return;
+        }
+        let Some(position) = self.find(message_id) else { return };
+        let user = self.entries[position].outgoing.to_user.clone();
+        self.set_aside_from(0, &user);
+        let mut recipient = UnreachableRecipient { user, ..<_>::default() };
+        for entry in std::mem::take(&mut self.set_aside) {
+            if entry.outgoing.to_user == recipient.user {
+                recipient.push(entry, &mut self.postponed);
+            } else {
+                self.set_aside.push_back(entry);
+            }
+        }
+        if let Some(position) = self.unreachable.iter().position(|it| it.user == recipient.user) {
+            recipient.entries.extend(self.unreachable.swap_remove(position).entries);
+        }
+        self.paused_recipients.retain(|user| *user != recipient.user);
+        self.unreachable.push(recipient);
+    }
+
+    /// Handles a temporary refusal, if the message is a probe.
+    pub(crate) fn postpone_probe(&mut self, message_id: &[u8], now: Duration, pause: Duration) {
+        let probes = self.unreachable.len();
+        for recipient in &mut self.unreachable {
+            if recipient.entries[0].outgoing.message_id == message_id {
+                let pause = recipient.backoff.next_pause(pause, probes);
+                recipient.schedule_probe(now + pause);
+            }
+        }
+    }
+
+    /// Removes an answered message to an unreachable recipient, who is back then.
+    fn take_answered_probe(&mut self, message_id: &[u8]) -> Option<OutboxEntry> {
+        let (recipient, position) = self.unreachable.iter().enumerate().find_map(|(at, it)| {
+            Some((at, it.entries.iter().position(|it| it.outgoing.message_id == message_id)?))
+        })?;
+        self.take_waiting(recipient, position)
+    }
+
+    /// Moves the next message to a recipient who is back into the window. Behind many other messages, it
+    /// does so only for one at a time.
+    fn return_backlog(&mut self) -> Option<()> {
+        let may_return =
+            |it: &UnreachableRecipient| it.is_back && !self.paused_recipients.contains(&it.user);
+        let recipient = self.unreachable.iter().position(may_return)?;
+        let is_returning =
+            |it: &OutboxEntry| it.outgoing.to_user == self.unreachable[recipient].user;
+        if self.entries.len() >= BACKLOG_IN_FLIGHT_MAX
+            && self.entries.iter().rev().any(is_returning)
+        {
+            return None;
+        }
+        self.take_waiting(recipient, 0).map(|entry| self.entries.push_back(entry))
+    }
+
+    fn take_waiting(&mut self, recipient: usize, position: usize) -> Option<OutboxEntry> {
+        let waiting = &mut self.unreachable[recipient];
+        (waiting.is_back, waiting.is_probing) = (true, false);
+        let entry = waiting.entries.remove(position);
+        if waiting.entries.is_empty() {
+            self.unreachable.swap_remove(recipient);
+        }
+        entry
+    }
+
+    /// The time of the next probe, and the position of its recipient.
+    fn next_probe(&self) -> Option<(Duration, usize)> {
+        let has_room =
+            self.unreachable.iter().filter(|it| it.is_probing).count() < PROBES_IN_FLIGHT_MAX;
+        let recipients = self.unreachable.iter().enumerate();
+        recipients
+            .filter(|(_, it)| !it.is_back && (has_room || it.is_probing))
+            .map(|(at, it)| (it.probe_at, at))
+            .min()
+    }
+
+    fn take_due_probe(&mut self, now: Duration) -> Option<&OutboxEntry> {
+        let (_, position) = self.next_probe().filter(|(at, _)| *at <= now)?;
+        let recipient = &mut self.unreachable[position];
+        (recipient.probe_at, recipient.is_probing) = (now + ANSWER_TIMEOUT, true);
+        self.resends += 1;
+        recipient.entries.front()
+    }
+}
+
+#[derive(Debug, Default)]
+struct UnreachableRecipient {
+    user: Bytes,
+    /// All messages to the user, in order. There is at least one.
+    entries: VecDeque<OutboxEntry>,
+    probe_at: Duration,
+    is_probing: bool,
+    /// The probe was answered, and the other messages are returning to the window.
+    is_back: bool,
+    backoff: ProbeBackoff,
+}
+
+impl UnreachableRecipient {
+    /// The copy of an encrypted message would be overtaken so often that no device could read it.
+    /// So it is left out, and the id is added to `postponed` for the messenger, which sends a new
+    /// copy.
+    fn push(&mut self, mut entry: OutboxEntry, postponed: &mut Vec<[u8; 16]>) {
+        if entry.is_encrypted {
+            entry.options.to_own_devices = false;
+            postponed.push(entry.outgoing.message_id);
+        }
+        self.entries.push_back(entry);
+    }
+
+    fn schedule_probe(&mut self, at: Duration) {
+        (self.probe_at, self.is_probing) = (at, false);
     }
 }
 

@@ -4,7 +4,16 @@ use std::time::Duration;
 
 use switchboard_api::device::v1::{Error, Redirect, error::Code, redirect};
 
-use crate::limits::{PROBE_PAUSE_MAX_MS, PROBE_PAUSE_STEP_MS, PROBE_SPACING_MS, RETRY_AFTER_MAX};
+use crate::limits::RETRY_AFTER_MAX;
+
+/// Each refusal makes the pause before the next probe this much longer.
+const PROBE_PAUSE_STEP_MS: u64 = 200;
+
+/// The mean time between any two probes of one kind. It leaves most of the device's rate unused.
+const PROBE_SPACING_MS: u64 = 60;
+
+/// The longest pause between the probes for one user, unless a gateway asks for more.
+const PROBE_PAUSE_MAX_MS: u64 = 60_000;
 
 /// Why a connection has ended, and how the device should continue.
 #[derive(Debug, Clone, PartialEq, Eq)]

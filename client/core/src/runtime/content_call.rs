@@ -9,10 +9,13 @@ use crate::{
         Scope, Target,
     },
     encryption::{TimerSetting, random_bytes},
-    limits::{DELETED_IDS_MAX, NAME_BYTES_MAX, TRANSIENT_LIFE_MS},
+    limits::{NAME_BYTES_MAX, TRANSIENT_LIFE_MS},
     messenger::{MessageBody, Upload, WriteError},
     store::{Rows, Store, settings_key},
 };
+
+/// Messages that one deletion names.
+const DELETED_IDS_MAX: usize = 2_048;
 
 /// What a call has to write.
 enum Draft {
@@ -41,7 +44,10 @@ impl Runtime {
         if store.find(&self.messenger.own_key(message_id)).await?.is_some() {
             return Ok(Ok(()));
         }
-        let mut timer = store.timer(to_user).await?.filter(|_| body.extras().amendment.is_none());
+        let mut timer = store.timer(to_user).await?;
+        if timer.is_some() && body.extras().amendment.is_some() {
+            timer = None;
+        }
         if let Some(seconds) = timer_seconds
             && seconds != timer.as_ref().map_or(0, |timer| timer.seconds)
         {
@@ -235,9 +241,10 @@ impl Runtime {
 
     /// Returns the recipient and the body.
     fn address(&self, mut amendment: Amendment, text: &str) -> (Vec<u8>, MessageBody) {
-        let to_user = match amendment.kind().rules().is_private {
-            true => self.messenger.user().to_vec(),
-            false => std::mem::take(&mut amendment.conversation),
+        let to_user = if amendment.kind().rules().is_private {
+            self.messenger.user().to_vec()
+        } else {
+            std::mem::take(&mut amendment.conversation)
         };
         let extras = Extras { amendment: Some(amendment), ..<_>::default() };
         (to_user, MessageBody::Data(extras.pack(text)))

@@ -2,7 +2,7 @@
 
 use switchboard_api::device::v1::{Error, key_response::Response};
 
-use super::input::Input;
+use super::Input;
 use crate::{
     messenger::{Action, EncryptedMessage, LocalMessage, MessageKey, MessengerEvent},
     protocol::{Callback, DeviceProtocol, Outgoing, SendError, SendOptions},

@@ -1,5 +1,7 @@
 //! Leaves a gap for each message that a chain names and the database lacks, and does the other
 //! [`RowTask`]s.
+//!
+//! The late messages of a transaction are collected, so that each conversation is sorted once.
 
 use std::collections::HashSet;
 
@@ -8,6 +10,7 @@ use sha2::{Digest as _, Sha256};
 use super::{Runtime, RuntimeEvent, effects::UnreadableMessage};
 use crate::{
     encryption::{Stamp, TimerStart},
+    limits::{SORTED_ROWS_MAX, SORTED_ROWS_OF_STRANGER_MAX},
     messenger::{
         Action, DeviceAddress, LocalMessage, MessageKey, MessageState, MessengerEvent,
         MessengerOutput, RowTask, SendAttempt, StampedMessage,
@@ -53,7 +56,7 @@ impl Runtime {
         }
         let is_missing = message.state == MessageState::Missing;
         let is_written_here = message.state == MessageState::Waiting;
-        let previous = self.previous_key(&key, stamp.as_ref()).filter(|_| !is_written_here);
+        let previous = if is_written_here { None } else { self.previous_key(&key, stamp.as_ref()) };
         let follows_gap = match &previous {
             Some(previous) => store.row_id(previous).await?.is_none(),
             None => matches!(message.state, MessageState::Missing | MessageState::Unsupported),
@@ -79,7 +82,7 @@ impl Runtime {
         if let Some(previous) = previous {
             self.open_gap(store, previous, conversation, Placement::Before(row.id), gaps).await?;
         }
-        if let Some(message) = row.visible.as_ref().filter(|_| !is_written_here) {
+        if !is_written_here && let Some(message) = &row.visible {
             if message.amendment().is_none() {
                 self.compare_settings(store, message, timer).await?;
             }
@@ -338,5 +341,43 @@ impl Runtime {
             }));
         }
         Ok(())
+    }
+
+    pub(super) async fn place_late_messages<R: Rows>(
+        &mut self,
+        store: &Store<'_, R>,
+    ) -> Result<(), R::Error> {
+        // A history transfer counts rows, and would skip one that moves to the front.
+        if self.late_messages.0.is_empty() || self.messenger.is_sending_history() {
+            return Ok(());
+        }
+        for (conversation, keys) in std::mem::take(&mut self.late_messages.0) {
+            let rows_max = if self.messenger.has_written_to(&conversation) {
+                SORTED_ROWS_MAX
+            } else {
+                SORTED_ROWS_OF_STRANGER_MAX
+            };
+            if store.place_late_messages(&conversation, &keys, rows_max).await? {
+                self.report(MessengerEvent::GapFilled { conversation });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The keys of the late messages of a transaction, by conversation.
+#[derive(Debug, Default)]
+pub(super) struct LateMessages(Vec<(Vec<u8>, HashSet<MessageKey>)>);
+
+impl LateMessages {
+    pub(super) fn add(&mut self, conversation: &[u8], key: &MessageKey) {
+        let found = self.0.iter().rposition(|(known, _)| known == conversation);
+        let keys = match found {
+            Some(at) => &mut self.0[at].1,
+            None => &mut self.0.push_mut((conversation.to_vec(), HashSet::new())).1,
+        };
+        if keys.len() < SORTED_ROWS_MAX {
+            keys.insert(key.clone());
+        }
     }
 }

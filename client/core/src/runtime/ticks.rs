@@ -1,9 +1,12 @@
 //! When a device retries the work that is waiting for the keys of other users.
 
-use crate::{
-    limits::{QUICK_TICK_INTERVAL_MS, QUICK_TICKS_MAX, TICK_INTERVAL_MS},
-    messenger::MessengerEvent,
-};
+use crate::{limits::TICK_INTERVAL_MS, messenger::MessengerEvent};
+
+/// The interval of ticks while a message waits for the first keys of its recipient.
+const QUICK_TICK_INTERVAL_MS: u64 = 2_000;
+
+/// After this many quick ticks, the normal interval applies again.
+const QUICK_TICKS_MAX: u32 = 150;
 
 /// Ticks are quick for a while after a message has begun to wait for a user's first keys.
 #[derive(Debug, Default)]

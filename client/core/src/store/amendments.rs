@@ -126,7 +126,9 @@ impl<R: Rows> Store<'_, R> {
             new.adopt_timer_start(!start.version);
         }
         let LocalMessage { key, conversation, .. } = &new.message;
-        if let Some(at_ms) = new.expires_at_ms().filter(|_| new.unstarted_life_ms().is_none()) {
+        if let Some(at_ms) = new.expires_at_ms()
+            && new.unstarted_life_ms().is_none()
+        {
             let life_ms = new.stamp.as_ref().and_then(Stamp::life_ms);
             self.record(RowChange::Expires { key: key.clone(), at_ms, life_ms });
         }
@@ -269,7 +271,9 @@ impl<R: Rows> Store<'_, R> {
     }
 
     fn release_file(&self, message: &LocalMessage) {
-        if let Some(file) = message.body.file().filter(|_| is_own(message) && message.is_encrypted)
+        if let Some(file) = message.body.file()
+            && is_own(message)
+            && message.is_encrypted
         {
             self.record(RowChange::FileDeleted(file));
         }

@@ -9,9 +9,12 @@ use super::{
 };
 use crate::{
     encryption::Stamp,
-    limits::{HEAD_SEARCH_ROWS_MAX, IDS_PER_NOTICE_MAX, SCANNED_MESSAGES_MAX},
+    limits::{IDS_PER_NOTICE_MAX, SCANNED_MESSAGES_MAX},
     messenger::{LocalMessage, MessageKey, MessageState, SendAttempt, StampedMessage},
 };
+
+/// The newest rows in which a device looks for the heads of chains.
+const HEAD_SEARCH_ROWS_MAX: usize = 50_000;
 
 impl<R: Rows> Store<'_, R> {
     pub(crate) async fn find_stamped(

@@ -128,7 +128,10 @@ impl StoredMessage {
 
     /// See [`Stamp::unstarted_life_ms`].
     pub(super) fn unstarted_life_ms(&self) -> Option<u64> {
-        self.stamp.as_ref().filter(|_| self.note.is_none())?.unstarted_life_ms()
+        if self.note.is_some() {
+            return None;
+        }
+        self.stamp.as_ref()?.unstarted_life_ms()
     }
 
     /// Another device has shown the message at this time. Returns false unless it disappears.

@@ -40,9 +40,8 @@ impl<R: Rows> Store<'_, R> {
         server_time_ms: u64,
     ) -> Result<Option<StartedTimer>, R::Error> {
         let Some((id, mut stored)) = self.find_stored(key).await? else { return Ok(None) };
-        let (Some(life_ms), Some(stamp)) = (stored.unstarted_life_ms(), &mut stored.stamp) else {
-            return Ok(None);
-        };
+        let Some(life_ms) = stored.unstarted_life_ms() else { return Ok(None) };
+        let Some(stamp) = &mut stored.stamp else { return Ok(None) };
         let arrived_at_ms = stamp.expires_at_ms.saturating_sub(life_ms);
         let is_received = stored.message.state >= MessageState::Unread;
         let is_shared = is_received && stored.message.amendment().is_none();

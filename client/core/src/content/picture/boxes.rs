@@ -3,7 +3,9 @@
 use std::ops::Range;
 
 use super::PictureReader;
-use crate::limits::CHILD_BOXES_MAX;
+
+/// The boxes within one box of a picture or a video.
+const CHILD_BOXES_MAX: usize = 1 << 16;
 
 /// A length of 32 bits and the kind.
 pub(super) const HEADER_BYTES_MIN: usize = 8;

@@ -7,7 +7,9 @@ use super::{
     PictureReader,
     boxes::{MediaBox, list_boxes},
 };
-use crate::limits::HEIF_DEPTH_MAX;
+
+/// The levels of boxes in a HEIC or AVIF picture that are searched for metadata.
+const HEIF_DEPTH_MAX: usize = 8;
 
 /// The offset of the TIFF header, the header, and then zeros for an empty directory.
 const EMPTY_EXIF: &[u8] = b"\0\0\0\0MM\0*\0\0\0\x08";

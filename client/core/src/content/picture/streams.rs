@@ -5,7 +5,9 @@
 //! Each function returns `None` for a damaged picture.
 
 use super::{PictureReader, tiff::keep_rotation};
-use crate::limits::JPEG_STRAY_BYTES_MAX;
+
+/// Decoders skip stray bytes between the segments of a JPEG. With more, it counts as damaged.
+const JPEG_STRAY_BYTES_MAX: usize = 64;
 
 const EXIF_PREFIX: &[u8] = b"Exif\0\0";
 

@@ -23,7 +23,13 @@ use super::{
     ContentError, PictureReader,
     boxes::{HEADER_BYTES_MAX, MediaBox, list_boxes, read_box},
 };
-use crate::limits::{VIDEO_BOXES_MAX, VIDEO_DEPTH_MAX, VIDEO_ERASURES_MAX, VIDEO_HEADER_BYTES_MAX};
+use crate::limits::{VIDEO_BOXES_MAX, VIDEO_DEPTH_MAX};
+
+/// The largest description of a video's tracks that is read into memory to be cleaned.
+const VIDEO_HEADER_BYTES_MAX: usize = 64 << 20;
+
+/// The places in a video that are overwritten: two hours with one for each frame.
+const VIDEO_ERASURES_MAX: usize = 1 << 18;
 
 /// The kind of a box that players skip.
 const FREE: &[u8] = b"free";

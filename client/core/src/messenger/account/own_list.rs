@@ -65,9 +65,11 @@ impl Account {
     fn create_list(&mut self, contacts: &Contacts, io: &mut MessengerIo) {
         // A known list keeps its version. This device may have been removed without knowing it, and
         // a new version would win against the list of that removal.
-        let own = contacts.own().filter(|_| self.is_linked(contacts));
-        let newer = own.filter(|own| own.version() > self.key_status.device_list_version);
-        if let Some(known) = newer.and_then(|own| own.to_known(self.user())) {
+        if let Some(own) = contacts.own()
+            && self.is_linked(contacts)
+            && own.version() > self.key_status.device_list_version
+            && let Some(known) = own.to_known(self.user())
+        {
             return self.publish_keys(Some(SignedDeviceList::from_bytes(known.device_list)), io);
         }
         let identity = self.keyring.identity();
@@ -205,7 +207,10 @@ impl Account {
         key: Ed25519PublicKey,
         contacts: &Contacts,
     ) -> bool {
-        let Some(own) = contacts.own().filter(|_| self.is_linked(contacts)) else { return false };
+        let Some(own) = contacts.own() else { return false };
+        if !self.is_linked(contacts) {
+            return false;
+        }
         let is_newer =
             found.version < own.version() || own.keys().replaced().contains(&key_prefix(key));
         is_newer && !signed.replaced_keys().contains(&own.key_prefix())

@@ -2,6 +2,9 @@
 //! list with the user key. Contacts see a new device, and repeat what was not delivered.
 //!
 //! Importing a part twice changes nothing, so a restore that is interrupted begins again.
+//!
+//! Before a new device starts an account, it searches for a backup. The list of devices is gone
+//! when the back end has removed the last one. Then only the backup shows that the user is not new.
 
 use prost::Message as _;
 use switchboard_api::device::v1::{
@@ -10,9 +13,8 @@ use switchboard_api::device::v1::{
 };
 
 use super::{
-    Backup,
+    Backup, RecoveryError, check_response,
     format::{BackupIndex, BackupSettings, has_index, key_version_of},
-    status::{RecoveryError, check_response},
 };
 use crate::{
     encryption::{Content, ContentKind, RecoveryKey, SignedDeviceList, UserKey, key_prefix},
@@ -207,9 +209,10 @@ impl Recovery {
         settings.is_presence_allowed &= is_newest;
         self.settings = Some(settings).filter(|it| *it != BackupSettings::default());
         // A linked device repeats a restore that was incomplete.
-        let source = match is_newest && !account.is_linked(contacts) {
-            true => PartSource::Backup,
-            false => PartSource::BackupSupplement,
+        let source = if is_newest && !account.is_linked(contacts) {
+            PartSource::Backup
+        } else {
+            PartSource::BackupSupplement
         };
         import_messages(&part, source, missing, contacts, io);
         self.remaining.pop();
@@ -269,5 +272,89 @@ impl Recovery {
         }
         self.report_progress(device, true, io);
         self.end(has_lost_parts.then_some(RecoveryError::Incomplete), backup, io);
+    }
+}
+
+/// Finds out whether the user has a backup, before a new device starts an account.
+#[derive(Debug, Default)]
+pub(crate) enum BackupSearch {
+    #[default]
+    NotAsked,
+    Asked {
+        /// True if the list of devices has arrived first, and has to be requested again.
+        has_delayed_list: bool,
+    },
+    NotFound,
+    Found {
+        /// Whether the user had devices, according to the last event.
+        reported_devices: Option<bool>,
+    },
+}
+
+/// Only a runtime can restore a backup.
+fn is_needed(backup: &Backup, account: &Account, io: &MessengerIo) -> bool {
+    io.has_runtime() && account.user_key().is_none() && backup.stored.restore_key.is_empty()
+}
+
+impl BackupSearch {
+    pub(crate) fn has_found_backup(&self) -> bool {
+        matches!(self, Self::Found { .. })
+    }
+
+    pub(crate) fn begin(&mut self, backup: &Backup, account: &Account, io: &mut MessengerIo) {
+        if matches!(self, Self::NotAsked) && is_needed(backup, account, io) {
+            let operation = Operation::ReadIndex.into();
+            let request = FileRequest { operation, is_backup: true, ..<_>::default() };
+            io.send_request(KeyRequestPurpose::BackupSearch, Request::File(request));
+            *self = Self::Asked { has_delayed_list: false };
+        }
+    }
+
+    /// A refusal comes from a server that keeps no backups.
+    pub(crate) fn receive_response(
+        &mut self,
+        response: Result<Response, String>,
+        contacts: &mut Contacts,
+        io: &mut MessengerIo,
+    ) {
+        if matches!(self, Self::Asked { has_delayed_list: true }) {
+            contacts.request_own_devices(io);
+        }
+        *self = if check_response(response).is_ok_and(|it| has_index(&it.data)) {
+            Self::Found { reported_devices: None }
+        } else {
+            Self::NotFound
+        };
+    }
+
+    /// Reports a backup. Returns whether the account may act on the user's list at the store, or
+    /// on its absence.
+    pub(crate) fn admits_list(
+        &mut self,
+        has_devices: bool,
+        backup: &Backup,
+        account: &mut Account,
+        io: &mut MessengerIo,
+    ) -> bool {
+        if !is_needed(backup, account, io) {
+            return true;
+        }
+        self.begin(backup, account, io);
+        match self {
+            Self::NotAsked | Self::Asked { .. } => {
+                *self = Self::Asked { has_delayed_list: true };
+                false
+            }
+            Self::NotFound => true,
+            Self::Found { reported_devices } => {
+                if reported_devices.replace(has_devices) != Some(has_devices) {
+                    io.emit(MessengerEvent::BackupFound { has_devices });
+                    if !has_devices {
+                        account.await_recovery(io);
+                    }
+                }
+                has_devices
+            }
+        }
     }
 }

@@ -35,12 +35,16 @@ impl Contacts {
     /// Returns whether the user's allowance has room for further repairs. Strangers share one
     /// allowance, because accounts are cheap.
     pub(crate) fn charge_repair(&mut self, user: &[u8], cost: u32, io: &MessengerIo) -> bool {
-        let contact = self.by_user.get_mut(user);
+        if user == io.user() {
+            return true;
+        }
         let now_ms = io.now_ms();
-        match contact.filter(|_| self.recipients.contains(user)) {
-            _ if user == io.user() => true,
-            Some(contact) => contact.repair_cost.add(cost, now_ms) < CONTACT_REPAIR_COST_MAX,
-            None => self.strangers_repair_cost.add(cost, now_ms) < STRANGERS_REPAIR_COST_MAX,
+        if let Some(contact) = self.by_user.get_mut(user)
+            && self.recipients.contains(user)
+        {
+            contact.repair_cost.add(cost, now_ms) < CONTACT_REPAIR_COST_MAX
+        } else {
+            self.strangers_repair_cost.add(cost, now_ms) < STRANGERS_REPAIR_COST_MAX
         }
     }
 

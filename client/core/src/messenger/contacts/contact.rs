@@ -140,9 +140,10 @@ impl Contact {
     /// Whether the user's current devices may get a message that was written for this key. If no
     /// key was known at the time of writing, they may get it unless a key change is unconfirmed.
     pub(crate) fn may_read(&self, written_for: &KeyPrefix) -> bool {
-        match written_for.is_empty() {
-            true => !self.has_changed_key(),
-            false => self.keys.may_read(&self.key_prefix(), written_for),
+        if written_for.is_empty() {
+            !self.has_changed_key()
+        } else {
+            self.keys.may_read(&self.key_prefix(), written_for)
         }
     }
 

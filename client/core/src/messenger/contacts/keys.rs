@@ -5,10 +5,10 @@
 
 use prost::Message as _;
 
-use crate::{
-    encryption::{KeyPrefix, Stamp, StoredRecord, hex},
-    limits::REPLACED_KEYS_MAX,
-};
+use crate::encryption::{KeyPrefix, Stamp, StoredRecord, hex};
+
+/// The earlier keys of a user that a device remembers, and that a list names.
+const REPLACED_KEYS_MAX: usize = 64;
 
 const RECORD_PREFIX: &str = "keys-";
 

@@ -6,9 +6,12 @@ use prost::Message as _;
 
 use crate::{
     encryption::{StoredRecord, hex},
-    limits::{TIMER_CHECK_INTERVAL_MS, TIMER_CLOCK_STORE_INTERVAL_MS},
+    limits::TIMER_CHECK_INTERVAL_MS,
     messenger::{clock::TimerClock, io::MessengerIo, local_message::MessageKey},
 };
+
+/// How often a device with running timers stores how much time has passed.
+const TIMER_CLOCK_STORE_INTERVAL_MS: u64 = 60_000;
 
 const RECORD_PREFIX: &str = "expiry-";
 /// In the name of a record, precedes the time at which the timer has started.

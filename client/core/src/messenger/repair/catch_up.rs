@@ -8,10 +8,17 @@
 //! | messages have expired, were purged or found no room | |
 //! | the database is an old copy, or runs twice | new sessions and keys |
 //! | the store was restored | new keys; undelivered messages are repeated |
+//!
+//! After a loss, the device waits briefly for the answers of the user's other devices. It may have
+//! lost both a disappearing message and the notice that its timer has started. If the sender then
+//! repeats the message, only those devices know that it has run out.
+//!
+//! Withheld messages wait only a limited time for the device to catch up. That wait needs no
+//! connection. Its start is stored, so it continues after a restart, and all processes of a device
+//! agree on its end. It runs by the device's clock, because a process knows the servers' time only
+//! after a login.
 
 mod heads;
-mod own_answers;
-mod withheld_wait;
 
 use std::collections::HashMap;
 
@@ -19,10 +26,9 @@ use prost::Message as _;
 use switchboard_api::v1::MailboxHistory;
 
 use self::heads::HeadsRequest;
-pub(crate) use self::heads::{accept_heads, select_heads};
 use crate::{
     encryption::{Notice, StoredRecord},
-    limits::PASSED_MESSAGES_MAX,
+    limits::{OWN_ANSWERS_WAIT_MS, PASSED_MESSAGES_MAX, WITHHELD_WAIT_MS},
     messenger::{
         access::AccessState,
         account::Account,
@@ -32,6 +38,8 @@ use crate::{
         sending::Outbox,
     },
 };
+
+pub(crate) use self::heads::{accept_heads, select_heads};
 
 const RECORD_NAME: &str = "mailbox";
 
@@ -175,7 +183,8 @@ impl CatchUp {
         // A device that a reset has left out belongs to the account again if a restore undoes it.
         let was_linked = contacts.own_devices().contains(&account.keyring().identity());
         let mut is_restored = false;
-        if let Some(last) = self.memory.history.replace(history).filter(|_| was_linked) {
+        let last_history = self.memory.history.replace(history);
+        if was_linked && let Some(last) = last_history {
             is_restored = history.generation != last.generation || epoch < last_epoch;
             let known_seq = self.memory.seq.max(self.memory.early_seq).max(last.acknowledged_seq);
             let is_old_copy =
@@ -297,5 +306,77 @@ impl CatchUp {
             Some(_) => {}
         }
         false
+    }
+
+    fn await_own_answers(&mut self, devices: &[u16], io: &MessengerIo) {
+        self.memory.awaited_devices = devices.iter().copied().map(u64::from).collect();
+        self.memory.awaited_until_ms = io.server_time_ms().saturating_add(OWN_ANSWERS_WAIT_MS);
+    }
+
+    /// Call it when another device of this user has sent heads. That device sends its timers first.
+    pub(crate) fn record_own_answer(&mut self, device: u16, io: &mut MessengerIo) {
+        let awaited = &mut self.memory.awaited_devices;
+        if let Some(position) = awaited.iter().position(|other| *other == u64::from(device)) {
+            awaited.remove(position);
+            self.store(io);
+        }
+    }
+
+    /// How much longer this device waits for the answers. `None` if it does not wait.
+    pub(crate) fn own_answers_wait_ms(&self, io: &MessengerIo) -> Option<u64> {
+        let left_ms = self.memory.awaited_until_ms.saturating_sub(io.server_time_ms());
+        // A longer wait means that the clock was set back.
+        let is_running = (1..=OWN_ANSWERS_WAIT_MS).contains(&left_ms);
+        (is_running && !self.memory.awaited_devices.is_empty()).then_some(left_ms)
+    }
+
+    pub(crate) fn start_withheld_wait(&mut self, io: &mut MessengerIo) {
+        self.set_withheld_since(io.now_ms(), io);
+    }
+
+    pub(crate) fn end_withheld_wait(&mut self, io: &mut MessengerIo) {
+        self.set_withheld_since(0, io);
+    }
+
+    fn set_withheld_since(&mut self, since_ms: u64, io: &mut MessengerIo) {
+        if self.memory.withheld_since_ms != since_ms {
+            self.memory.withheld_since_ms = since_ms;
+            self.store(io);
+        }
+    }
+
+    /// How much of the wait is left when the device's clock shows `now_ms`.
+    pub(crate) fn withheld_wait_ms(&self, now_ms: u64) -> u64 {
+        let since_ms = self.memory.withheld_since_ms;
+        // A start in the future means that the clock was set back.
+        if since_ms == 0 || since_ms > now_ms {
+            return 0;
+        }
+        WITHHELD_WAIT_MS.saturating_sub(now_ms - since_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{encryption::StoredRecord, messenger::repair::catch_up::RECORD_NAME};
+
+    fn load(value: &[u8]) -> CatchUp {
+        let record = StoredRecord { name: RECORD_NAME.to_owned(), value: value.to_vec() };
+        let mut catch_up = CatchUp::default();
+        catch_up.add_record(&record).unwrap();
+        catch_up
+    }
+
+    #[test]
+    fn messages_that_release_0_5_has_withheld_wait_no_longer() {
+        let awaits_device_2 = [90, 8, 2, 0, 0, 0, 0, 0, 0, 0, 96, 100];
+        assert_eq!(load(&awaits_device_2).withheld_wait_ms(50), 0);
+    }
+
+    #[test]
+    fn the_stored_form_is_stable() {
+        let since_100_ms = [104, 100];
+        assert_eq!(load(&since_100_ms).withheld_wait_ms(1_100), WITHHELD_WAIT_MS - 1_000);
     }
 }

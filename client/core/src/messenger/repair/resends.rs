@@ -222,7 +222,8 @@ impl ResendRequests {
         let is_reader = message.is_encrypted && (is_own || message.conversation == *for_user);
         let is_used_up =
             !is_own && stamp.as_ref().is_some_and(|it| it.repeats >= REPEATS_PER_MESSAGE_MAX);
-        let Some(mut content) = message.content().filter(|_| is_reader && !is_used_up) else {
+        let content = if is_reader && !is_used_up { message.content() } else { None };
+        let Some(mut content) = content else {
             return self.end(request_id, io);
         };
         content.repeats = Some(message_id);
@@ -233,19 +234,18 @@ impl ResendRequests {
             // The other device would show the message as sent. It gets a copy when that is true.
             return self.end(request_id, io);
         }
-        if let Some(stamp) = stamp.clone().filter(|_| !is_own) {
+        if !is_own && let Some(stamp) = stamp.clone() {
             io.store_stamp(message.key.clone(), Stamp { repeats: stamp.repeats + 1, ..stamp });
         }
         if is_refused {
-            let reason = message.refusal.clone().filter(|_| is_own).unwrap_or_default();
+            let reason =
+                if is_own { message.refusal.clone().unwrap_or_default() } else { String::new() };
             let notice = Notice::Withdrawal(Withdrawal { message_id: message_id.to_vec(), reason });
             return outbox.queue_request(for_user, for_device, Vec::new(), Some(notice), stamp, io);
         }
         let for_user = for_user.clone();
-        let request_id = match has_news(message, undelivered) {
-            true => request_id,
-            false => self.silence(request_id, io),
-        };
+        let request_id =
+            if has_news(message, undelivered) { request_id } else { self.silence(request_id, io) };
         undelivered.record_repeat(&for_user, message_id, request_id, io);
         outbox.queue(
             &for_user,

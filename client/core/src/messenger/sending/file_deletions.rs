@@ -47,7 +47,9 @@ impl FileDeletions {
     }
 
     pub(crate) fn send_next(&self, io: &mut MessengerIo) {
-        if let Some(request) = self.0.last().filter(|_| !Self::is_in_flight(io)) {
+        if let Some(request) = self.0.last()
+            && !Self::is_in_flight(io)
+        {
             send_request(request.clone(), io);
         }
     }

@@ -64,17 +64,19 @@ impl UnsentMessage {
     /// `Some` for a message that no device stores. Such a message is in no chain, and is never
     /// repeated.
     fn transient_until_ms(&self) -> Option<u64> {
-        let (ContentKind::Data(data), None) = (&self.content.kind, &self.extension.stamp) else {
+        let ContentKind::Data(data) = &self.content.kind else { return None };
+        if self.extension.stamp.is_some() {
             return None;
-        };
+        }
         Some(Extras::unpack(data).transient_until_ms).filter(|until_ms| *until_ms != 0)
     }
 
     /// The id under which the gateway gets the message; see [`content_to_send`].
     fn sending_id(&self) -> [u8; 16] {
-        match self.to_device.is_none() && self.content.repeats.is_some() {
-            true => silent_message::mark(self.message_id),
-            false => self.message_id,
+        if self.to_device.is_none() && self.content.repeats.is_some() {
+            silent_message::mark(self.message_id)
+        } else {
+            self.message_id
         }
     }
 
@@ -423,9 +425,8 @@ impl Outbox {
         account: &Account,
         contacts: &Contacts,
     ) -> bool {
-        let (Some(queue), Some(contact)) = (self.queues.get(user), contacts.get(user)) else {
-            return false;
-        };
+        let Some(queue) = self.queues.get(user) else { return false };
+        let Some(contact) = contacts.get(user) else { return false };
         // Without keys that may read it, the message may never be sent again.
         let waiting = queue.waiting.iter().filter(|it| it.is_readable_by(contact));
         let mut unsent = queue.in_flight.iter().chain(waiting);

@@ -12,10 +12,7 @@ use prost::Message as _;
 
 use crate::{
     encryption::{DeviceIdentity, Stamp, StoredRecord, hex},
-    limits::{
-        DELIVERY_CHECK_AFTER_MS, DELIVERY_CHECKS_PER_TICK_MAX, DELIVERY_WAIT_MS,
-        REPEATS_PER_MESSAGE_MAX,
-    },
+    limits::{DELIVERY_WAIT_MS, REPEATS_PER_MESSAGE_MAX},
     messenger::{
         access::AccessState,
         contacts::{Contact, Contacts},
@@ -23,6 +20,13 @@ use crate::{
         local_message::MessageState,
     },
 };
+
+/// A message that is not delivered after this time makes the sender look for new devices of the
+/// recipient, once an hour.
+const DELIVERY_CHECK_AFTER_MS: u64 = 60_000;
+
+/// Recipients of undelivered messages that are looked up at one tick.
+const DELIVERY_CHECKS_PER_TICK_MAX: usize = 64;
 
 const RECORD_PREFIX: &str = "undelivered-";
 

@@ -7,12 +7,15 @@ use super::file_deletions::delete_file;
 use crate::{
     content::{Attachment, ContentError, Extras, MessageDetails, NewUpload},
     encryption::{Extension, Stamp, StoredRecord, TimerSetting, hex, random_bytes},
-    limits::{MESSAGE_BYTES_MAX, UPLOADS_MAX},
+    limits::MESSAGE_BYTES_MAX,
     messenger::{
         io::MessengerIo,
         local_message::{LocalMessage, MessageBody, MessageState},
     },
 };
+
+/// Unfinished uploads that a device remembers. A further one replaces the oldest.
+const UPLOADS_MAX: usize = 256;
 
 const RECORD_PREFIX: &str = "upload-";
 
@@ -95,9 +98,10 @@ impl Uploads {
         let timer = Some(TimerSetting { seconds, ..<_>::default() });
         let extension = Extension { stamp: Some(Stamp { timer, ..<_>::default() }), notice: None };
         let value = [&digest[..], &message.encode(), &extension.encode_to_vec()].concat();
-        let upload = Upload::decode(&value)
-            .filter(|_| message.body.as_bytes().len() <= MESSAGE_BYTES_MAX)
-            .ok_or(ContentError::TooLong)?;
+        let upload = Upload::decode(&value).ok_or(ContentError::TooLong)?;
+        if message.body.as_bytes().len() > MESSAGE_BYTES_MAX {
+            return Err(ContentError::TooLong);
+        }
         self.take(id, io);
         if self.0.len() >= UPLOADS_MAX {
             let oldest = self.0.iter().map(|it| it.message.key.message_id).fold(id, Ord::min);

@@ -259,10 +259,10 @@ impl MessengerState {
     /// Repeats or gives up the undelivered messages to a user whose list of devices is current.
     pub(super) fn review_undelivered(&mut self, user: &[u8]) {
         // The receipts of a blocked user do not arrive, so the messages may be delivered.
-        let Some(contact) = self.contacts.get(user).filter(|_| !self.access.is_blocked(user))
-        else {
+        if self.access.is_blocked(user) {
             return;
-        };
+        }
+        let Some(contact) = self.contacts.get(user) else { return };
         let has_all_receipts = self.has_received_all();
         let room = self.resends.room(user);
         let review = self.undelivered.review(user, contact, has_all_receipts, room, &mut self.io);

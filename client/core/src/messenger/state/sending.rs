@@ -183,7 +183,8 @@ impl MessengerState {
             if this.read_notices.end(message_id, &mut this.io) {
                 this.queue_read_notices();
             }
-            if let Some(device) = message.to_device.filter(|_| user == this.user())
+            if let Some(device) = message.to_device
+                && user == this.user()
                 && this.setups.confirm_step(
                     device,
                     &message.content.kind,

@@ -5,7 +5,12 @@
 use std::ops::Range;
 
 use super::{PictureReader, find_box, find_handler, list_boxes};
-use crate::limits::{VIDEO_CHUNKS_MAX, VIDEO_TRACKS_MAX};
+
+/// The chunks of picture and sound in a video: five hours with one for each frame and packet.
+const VIDEO_CHUNKS_MAX: usize = 1 << 21;
+
+/// The tracks of a video in fragments.
+const VIDEO_TRACKS_MAX: usize = 256;
 
 // The flags of `tfhd`.
 const BASE_OFFSET: usize = 0x1;

@@ -8,7 +8,7 @@
 use super::{AskProgress, CatchUp};
 use crate::{
     encryption::{Head, Heads, Notice},
-    limits::{HEADS_PER_NOTICE_MAX, IDS_PER_NOTICE_MAX},
+    limits::IDS_PER_NOTICE_MAX,
     messenger::{
         contacts::Contacts,
         io::MessengerIo,
@@ -17,6 +17,9 @@ use crate::{
         sending::Outbox,
     },
 };
+
+/// Heads that a device puts into one message. Each has room for the reason of a failure.
+const HEADS_PER_NOTICE_MAX: usize = 64;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct HeadsRequest {
