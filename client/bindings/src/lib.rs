@@ -14,7 +14,6 @@
 mod error;
 mod event;
 mod known_answers;
-mod limits;
 mod messenger;
 mod options;
 mod runtime;

@@ -110,9 +110,10 @@ impl Messenger {
     /// than replace a backup whose key this device has never had: see `has_other_backup`.
     #[uniffi::method(default(new_key = false))]
     pub async fn back_up(&self, new_key: bool) -> Result<String, TransferError> {
-        match new_key {
-            true => run_transfer(self.native()?.back_up_with_new_key()).await,
-            false => run_transfer(self.native()?.back_up()).await,
+        if new_key {
+            run_transfer(self.native()?.back_up_with_new_key()).await
+        } else {
+            run_transfer(self.native()?.back_up()).await
         }
     }
 

@@ -1,15 +1,12 @@
 //! The threads on which all messengers of a process run.
 
-use std::{future::poll_fn, pin::pin};
+use std::{future::poll_fn, pin::pin, time::Duration};
 
 use parking_lot::Mutex;
 use switchboard_messenger::ConversationError;
 use tokio::runtime::{Builder, Handle, Runtime};
 
-use crate::{
-    error::{MessengerError, TransferError},
-    limits::STOP_TIMEOUT,
-};
+use crate::error::{MessengerError, TransferError};
 
 /// `None` until the first messenger is opened.
 static RUNTIME: Mutex<Option<Runtime>> = Mutex::new(None);
@@ -59,3 +56,6 @@ pub fn stop_threads() {
         runtime.shutdown_timeout(STOP_TIMEOUT);
     }
 }
+
+/// How long a process that exits waits for the threads of the library.
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);

@@ -5,12 +5,11 @@
 //!                        └─ ModeChange ────────┘
 //! ```
 
-mod control;
 mod task;
 #[cfg(test)]
 mod tests;
 
-use std::{fmt, future::Future, sync::Arc};
+use std::{fmt, future::Future, pin::Pin, sync::Arc};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -27,11 +26,7 @@ use switchboard_core::{
 };
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-pub use self::control::Offline;
-use self::{
-    control::{ConnectionMode, ModeChange, SharedDeviceState, TokenCallback, box_callback},
-    task::DeviceTask,
-};
+use self::task::DeviceTask;
 use crate::options::DeviceOptions;
 
 /// A device that stays connected. Clones are handles to the same device, which shuts down when the
@@ -328,4 +323,59 @@ impl Device {
         // An error means that the task has ended. Then the connection is closed too.
         let _ = applied_change.wait_for(|applied| *applied >= number).await;
     }
+}
+
+/// How to go offline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Offline {
+    /// Sends the due acknowledgements and a `Goodbye` frame, and closes the connection.
+    Goodbye,
+    /// Closes the connection at once, as if the network had failed.
+    Drop,
+}
+
+/// The connection mode that the application has requested.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ConnectionMode {
+    Online,
+    Offline(Offline),
+    /// The device shuts down.
+    Closed,
+}
+
+/// The last change of the mode.
+#[derive(Clone, Copy, Debug)]
+struct ModeChange {
+    /// Counts the changes, so that a caller can wait until its change is applied.
+    number: u64,
+    mode: ConnectionMode,
+}
+
+/// The protocol state of a device, and the notifications from the application to the task.
+#[derive(Debug)]
+struct SharedDeviceState {
+    /// Locked by the application and the task, for microseconds and never across an `await`.
+    protocol: Mutex<DeviceProtocol>,
+    /// The last push token that the application has set.
+    push_token: watch::Sender<String>,
+    /// Notified when the application has changed the protocol state.
+    protocol_changed: Notify,
+    /// Notified when the application reports a change of the network.
+    network_changed: Notify,
+}
+
+type TokenFuture = Pin<Box<dyn Future<Output = Result<String, String>> + Send>>;
+/// The function with which an application provides login tokens.
+type TokenCallback = Box<dyn Fn() -> TokenFuture + Send + Sync>;
+
+fn box_callback<F, T, E>(token: F) -> TokenCallback
+where
+    F: Fn() -> T + Send + Sync + 'static,
+    T: Future<Output = Result<String, E>> + Send + 'static,
+    E: fmt::Display,
+{
+    Box::new(move || {
+        let token = token();
+        Box::pin(async move { token.await.map_err(|error| error.to_string()) })
+    })
 }

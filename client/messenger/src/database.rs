@@ -2,8 +2,6 @@
 //!
 //! It is an SQLite database in WAL mode, with the encrypted rows of `switchboard_core::store`.
 
-mod error;
-mod queries;
 mod queued_files;
 mod rows;
 
@@ -15,20 +13,22 @@ use std::{
     time::Duration,
 };
 
-use rusqlite::{Connection, OptionalExtension as _};
+use rows::create_tables;
+use rusqlite::{Connection, ErrorCode, OptionalExtension as _, ffi::SQLITE_IOERR_SHMSIZE};
 use sha2::{Digest as _, Sha256};
 use switchboard_core::{
-    StoredRecord,
-    store::{Cipher, RecordRow, Store},
+    Annotations, StoredRecord, StoredStateError,
+    messenger::{LocalMessage, MessageKey, MessageState},
+    store::{Cipher, Mark, Page, RecordRow, Store},
 };
+use thiserror::Error;
+use unicode_normalization::UnicodeNormalization as _;
 
-pub use error::DatabaseError;
-pub use queries::{ConversationSummary, HistoryPage, Timeline, decompose};
 pub(crate) use queued_files::FileDescription;
-use rows::create_tables;
 pub(crate) use rows::{SqliteRows, complete};
 
-use crate::limits::DATABASE_BUSY_TIMEOUT;
+/// How long a process waits while another one writes to the database.
+const DATABASE_BUSY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The version of the database, in `PRAGMA user_version`. Each version has more kinds of records,
 /// and version 3 has the tables of queued files.
@@ -177,6 +177,86 @@ impl Database {
         // Fails if SQLite has already rolled back, for example because the disk is full.
         let _ = self.connection.execute_batch("ROLLBACK");
     }
+
+    /// Received messages that were not shown, in the order of arrival.
+    ///
+    /// # Errors
+    /// See [`DatabaseError`].
+    pub fn unread(&self) -> Result<Vec<LocalMessage>, DatabaseError> {
+        // The index of unfinished messages in SQLite has this state too.
+        complete(self.store().unfinished(&[MessageState::Unread]))
+    }
+
+    /// Oldest first, with edits, deletions and other messages that no page has.
+    pub(crate) fn unsent(&self) -> Result<Vec<LocalMessage>, DatabaseError> {
+        complete(self.store().unfinished(&[MessageState::Waiting]))
+    }
+
+    /// The message with this key.
+    ///
+    /// # Errors
+    /// See [`DatabaseError`].
+    pub fn find(&self, key: &MessageKey) -> Result<Option<LocalMessage>, DatabaseError> {
+        complete(self.store().find(key))
+    }
+
+    /// The newest messages of a conversation, at most `count`. If `before` is the cursor of a page,
+    /// returns only messages that are older than that page.
+    ///
+    /// # Errors
+    /// See [`DatabaseError`].
+    pub fn page(
+        &self,
+        user: &[u8],
+        before: Option<i64>,
+        count: usize,
+    ) -> Result<HistoryPage, DatabaseError> {
+        self.timeline(user, before, count).map(|timeline| timeline.page)
+    }
+
+    /// Like [`Self::page`], with marks.
+    ///
+    /// # Errors
+    /// See [`DatabaseError`].
+    pub fn timeline(
+        &self,
+        user: &[u8],
+        before: Option<i64>,
+        count: usize,
+    ) -> Result<Timeline, DatabaseError> {
+        let before = before.map(|id| id.max(0).cast_unsigned());
+        let Page { messages, damaged, before, marks, annotations } =
+            complete(self.store().page(user, before, count))?;
+        let page = HistoryPage { messages, damaged, before: before.map(u64::cast_signed) };
+        Ok(Timeline { page, marks, annotations })
+    }
+
+    /// All conversations, the one with the newest message first.
+    ///
+    /// # Errors
+    /// See [`DatabaseError`].
+    pub fn conversations(&self) -> Result<Vec<ConversationSummary>, DatabaseError> {
+        let found = complete(self.store().conversations())?.into_iter();
+        Ok(found.map(|(newest, unread)| ConversationSummary { newest, unread }).collect())
+    }
+
+    /// The newest messages that contain a text, also in the name of their file; at most `count`,
+    /// newest first. Letter case and accents do not matter.
+    ///
+    /// # Errors
+    /// See [`DatabaseError`].
+    pub fn search(&self, text: &str, count: usize) -> Result<Vec<LocalMessage>, DatabaseError> {
+        complete(self.store().search(text, count, decompose))
+    }
+
+    /// The other users of the conversations whose names contain a text. Letter case and accents do
+    /// not matter.
+    ///
+    /// # Errors
+    /// See [`DatabaseError`].
+    pub fn search_contacts(&self, text: &str) -> Result<Vec<Vec<u8>>, DatabaseError> {
+        complete(self.store().search_contacts(text, decompose))
+    }
 }
 
 #[cfg(test)]
@@ -213,4 +293,108 @@ impl DatabaseKey {
     pub fn to_bytes(&self) -> [u8; 32] {
         self.0
     }
+}
+
+/// Why the database cannot be used.
+#[derive(Debug, Error)]
+pub enum DatabaseError {
+    /// The key is not the one with which the database was created.
+    #[error("wrong key: the database was created with another one")]
+    WrongKey,
+    /// The database was written by a newer release.
+    #[error("database version {found} is not supported: update this application")]
+    TooNew {
+        /// The version of the tables in the file.
+        found: i64,
+    },
+    /// The file is damaged. Messages at the server and on other devices are not affected.
+    #[error("the database is damaged: {reason}")]
+    Damaged {
+        /// What was found.
+        reason: String,
+    },
+    /// The disk is full. All acknowledged messages are stored.
+    #[error("no space is left on the disk")]
+    Full,
+    /// The file or its directory cannot be written.
+    #[error("the database is read-only: {reason}")]
+    ReadOnly {
+        /// The error of SQLite.
+        reason: String,
+    },
+    /// The file cannot be opened, read or written.
+    #[error("cannot access the file of the database: {reason}")]
+    Io {
+        /// The error of SQLite.
+        reason: String,
+    },
+    /// Any other error.
+    #[error("cannot use the database: {0}")]
+    Sqlite(rusqlite::Error),
+}
+
+impl From<StoredStateError> for DatabaseError {
+    fn from(error: StoredStateError) -> Self {
+        Self::Damaged { reason: error.to_string() }
+    }
+}
+
+impl From<rusqlite::Error> for DatabaseError {
+    fn from(error: rusqlite::Error) -> Self {
+        use ErrorCode::{
+            CannotOpen, DatabaseCorrupt, DiskFull, NotADatabase, PermissionDenied, ReadOnly,
+            SystemIoFailure,
+        };
+        let reason = error.to_string();
+        // On a full disk, opening fails when SQLite enlarges the index of its log.
+        let cannot_grow =
+            error.sqlite_error().is_some_and(|it| it.extended_code == SQLITE_IOERR_SHMSIZE);
+        match error.sqlite_error_code() {
+            Some(DiskFull) => Self::Full,
+            Some(SystemIoFailure) if cannot_grow => Self::Full,
+            Some(DatabaseCorrupt | NotADatabase) => Self::Damaged { reason },
+            Some(ReadOnly) => Self::ReadOnly { reason },
+            Some(CannotOpen | PermissionDenied | SystemIoFailure) => Self::Io { reason },
+            _ => Self::Sqlite(error),
+        }
+    }
+}
+
+/// Messages of a conversation, oldest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HistoryPage {
+    /// The messages.
+    pub messages: Vec<LocalMessage>,
+    /// Number of further messages on this page that cannot be read, because the file is damaged.
+    pub damaged: usize,
+    /// The cursor to pass to [`Database::page`] for older messages. `None` if there are none.
+    pub before: Option<i64>,
+}
+
+/// A page, and the marks to show between its messages.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Timeline {
+    /// The messages.
+    pub page: HistoryPage,
+    /// Gaps and changes of keys, oldest first.
+    pub marks: Vec<Mark>,
+    /// One for each message of the page.
+    pub annotations: Vec<Annotations>,
+}
+
+/// A conversation, with its newest message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConversationSummary {
+    /// The newest message.
+    pub newest: LocalMessage,
+    /// Number of messages that were not shown.
+    pub unread: u64,
+}
+
+/// See [`switchboard_core::store::Decompose`].
+#[doc(hidden)]
+#[must_use]
+pub fn decompose(text: &str) -> String {
+    text.nfkd().flat_map(char::to_lowercase).collect()
 }

@@ -17,7 +17,6 @@
 
 mod database;
 mod error;
-mod limits;
 mod messenger;
 mod update;
 mod worker;

@@ -38,10 +38,15 @@ use crate::{
         Timeline, complete,
     },
     error::MessengerError,
-    limits::{CALLS_QUEUED_MAX, EVENTS_MAX},
     update::Update,
     worker::{QueuedCall, Worker, WorkerState},
 };
+
+/// Calls of the application that wait for the worker.
+const CALLS_QUEUED_MAX: usize = 256;
+
+/// Events that wait for the application. At the limit, no message is received.
+const EVENTS_MAX: usize = 1_024;
 
 /// A device that encrypts its messages and keeps them in a database. Clones are handles to the same
 /// device.

@@ -1,5 +1,6 @@
-//! The engine's values and sessions as messages of the protocol, and back. The node and the SDK use this at their
-//! borders: each `encode_*` returns a message, and each `decode_*` a type of the engine.
+//! Converts the engine's values and sessions to messages of the protocol, and back. The node and
+//! the SDK use this at their borders. Each `encode_*` returns a message, and each `decode_*` returns
+//! a type of the engine.
 
 #![forbid(unsafe_code)]
 #![allow(missing_docs, reason = "no stable API, and most names say all")]

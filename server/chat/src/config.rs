@@ -1,6 +1,5 @@
 //! The configuration of a chat process.
 
-mod native_push;
 mod push;
 
 use std::net::SocketAddr;
@@ -16,10 +15,7 @@ use switchboard_process::{
     traces::TracesConfig,
 };
 
-pub use self::{
-    native_push::{ApnsConfig, FcmConfig},
-    push::{EventsConfig, PushConfig},
-};
+pub use self::push::{ApnsConfig, EventsConfig, FcmConfig, PushConfig};
 use crate::limits;
 
 settings! {
@@ -67,18 +63,17 @@ impl ChatConfig {
     /// earlier releases have accepted them.
     pub(crate) fn ignored_keys(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
         let Self { push, events, .. } = self;
-        let keys = [
-            ("push.webhook_secret_file", push.webhook_secret_file.is_some()),
-            ("events.webhook_secret_file", events.webhook_secret_file.is_some()),
-            ("push.vapid_subject", !push.vapid_subject.is_empty()),
-        ];
-        let needed = [
-            ("push.webhook", push.webhook.is_some()),
-            ("events.webhook", events.webhook.is_some()),
-            ("push.vapid_key_file", push.vapid_key_file.is_some()),
-        ];
-        let ignored = keys.into_iter().zip(needed).filter(|(key, needed)| key.1 && !needed.1);
-        ignored.map(|(key, needed)| (key.0, needed.0))
+        let mut ignored = Vec::new();
+        if push.webhook_secret_file.is_some() && push.webhook.is_none() {
+            ignored.push(("push.webhook_secret_file", "push.webhook"));
+        }
+        if events.webhook_secret_file.is_some() && events.webhook.is_none() {
+            ignored.push(("events.webhook_secret_file", "events.webhook"));
+        }
+        if !push.vapid_subject.is_empty() && push.vapid_key_file.is_none() {
+            ignored.push(("push.vapid_subject", "push.vapid_key_file"));
+        }
+        ignored.into_iter()
     }
 }
 

@@ -11,7 +11,7 @@ mod push;
 mod push_queue;
 mod push_sender;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use foldhash::HashMap;
 use parking_lot::RwLock;
@@ -27,10 +27,13 @@ use self::{
     push::{ItemsByGateway, TargetGateway, add_pushes},
     push_sender::{PushMetrics, PushSender},
 };
-use crate::{
-    limits::{GATEWAY_REPORT_WAIT_MAX, GATEWAYS_MAX},
-    notifier::Notifier,
-};
+use crate::notifier::Notifier;
+
+/// Maximum number of gateway incarnations for which pushes are queued.
+const GATEWAYS_MAX: usize = 8_192;
+
+/// If a push is for an unknown gateway, it waits this long for the store to list the gateway.
+const GATEWAY_REPORT_WAIT_MAX: Duration = Duration::from_secs(5);
 
 type GatewayWatch = watch::Receiver<Arc<Vec<GatewayInfo>>>;
 

@@ -16,7 +16,8 @@
 //! - A message or receipt is answered OK or DUPLICATE only after the store has made it durable.
 //! - For each pair of sender and recipient, at most one batch is in flight to the store. This keeps
 //!   messages in order.
-//! - Every queue is bounded; see `limits.rs`. A slow gateway does not delay requests to the store.
+//! - Every queue has a named bound, beside its use or in `limits.rs`.
+//! - A slow gateway does not delay requests to the store.
 
 #![forbid(unsafe_code)]
 

@@ -1,4 +1,5 @@
-//! The limits of a chat process.
+//! The limits that operators meet, that several files share, or that depend on each other. Any
+//! other limit stands beside its use.
 
 use std::time::Duration;
 
@@ -12,10 +13,6 @@ pub(crate) const STREAM_ITEMS_MAX: usize = 8_192;
 pub(crate) const STREAM_WINDOW_MAX: usize = STREAM_ITEMS_MAX - 1_024;
 /// Maximum total body size of the unanswered messages on one Route stream.
 pub(crate) const STREAM_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Maximum number of responses queued for sending on one Route stream.
-pub(crate) const STREAM_RESPONSES_MAX: usize = 64;
-/// Maximum number of open Route streams. A gateway has about one for each cell.
-pub(crate) const STREAMS_MAX: usize = 4_096;
 /// Maximum number of messages in one batch. All messages of a batch have the same sender and
 /// recipient.
 pub(crate) const KEY_BATCH_ITEMS_MAX: usize = 256;
@@ -37,10 +34,6 @@ pub(crate) const STORE_ITEMS_MAX: usize = 16 * 1024;
 pub(crate) const STORE_ITEMS_INITIAL: usize = 1_024;
 /// Minimum time between two adjustments of the concurrency limit.
 pub(crate) const LIMIT_ADJUST_INTERVAL: Duration = Duration::from_millis(50);
-/// Maximum part of a cell's latency that is attributed to its distance, and not to load.
-pub(crate) const DISTANCE_MAX: Duration = Duration::from_millis(400);
-/// The distance is the shortest round trip in the current and the previous period of this length.
-pub(crate) const DISTANCE_PERIOD: Duration = Duration::from_secs(10);
 /// The default latency target of the store, ms.
 pub(crate) const STORE_LATENCY_MS: u64 = 100;
 
@@ -63,53 +56,20 @@ pub(crate) const DELIVER_PUSHES_MAX: usize = 512;
 pub(crate) const DELIVER_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum number of unanswered `DeliverRequest`s of one gateway. At the limit, pushes wait.
 pub(crate) const DELIVER_REQUESTS_IN_FLIGHT_MAX: usize = 32;
-/// Maximum number of gateway incarnations for which pushes are queued.
-pub(crate) const GATEWAYS_MAX: usize = 8_192;
-/// If a push is for an unknown gateway, it waits this long for the store to list the gateway.
-pub(crate) const GATEWAY_REPORT_WAIT_MAX: Duration = Duration::from_secs(5);
-/// The timeout for connecting to a gateway.
-pub(crate) const GATEWAY_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The interval of pings on an idle connection to a gateway, and the timeout of a ping.
-pub(crate) const GATEWAY_KEEP_ALIVE: Duration = Duration::from_secs(5);
-
-/// The first pause before a failed stream to a gateway is opened again.
-pub(crate) const BACKOFF_BASE: Duration = Duration::from_millis(20);
-/// The longest pause before a failed stream to a gateway is opened again.
-pub(crate) const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// The initial `retry_after` in answers to a gateway. It grows while failures continue.
-pub(crate) const RETRY_AFTER_BASE: Duration = Duration::from_millis(30);
-/// The longest `retry_after` in answers to a gateway.
-pub(crate) const RETRY_AFTER_MAX: Duration = Duration::from_secs(2);
 
 /// Delay of the wake-up for a device that disconnected before it got a message. The wake-up is
 /// skipped if the device reconnects in this time. A phone that only changes its network needs no
 /// wake-up.
 pub(crate) const RECONNECT_GRACE: Duration = Duration::from_secs(2);
-/// How long a chat process remembers the devices for which a gateway has accepted pushes. If the
-/// gateway ends within this time, these devices are woken up. Older pushes need not be remembered,
-/// because a running gateway reports a dead connection within about a minute.
-pub(crate) const PUSHED_DEVICES_AGE_MAX: Duration = Duration::from_secs(120);
 /// The maximum number of devices that are remembered for one gateway.
 pub(crate) const PUSHED_DEVICES_MAX: usize = GATEWAY_PUSHES_MAX;
 /// Maximum number of devices whose push tokens are looked up in one request.
 pub(crate) const LOOKUP_DEVICES_MAX: usize = 256;
-/// Maximum number of devices of one other cell whose look-up is in flight. Further ones are
-/// postponed.
-pub(crate) const LOOKUP_DEVICES_PER_CELL_MAX: usize = 4_096;
 /// Maximum number of wake-ups that wait for the webhook or for one push service. Further wake-ups
 /// are postponed.
 pub(crate) const WAKE_UPS_QUEUED_MAX: usize = 4_096;
-/// Maximum number of unfinished requests to the webhook, including those that wait for a retry.
-pub(crate) const WEBHOOK_REQUESTS_IN_FLIGHT_MAX: usize = 16;
 /// Maximum number of unfinished requests to one push service.
 pub(crate) const WEB_PUSHES_IN_FLIGHT_MAX: usize = 64;
-/// Maximum number of unfinished requests to APNs, and to FCM.
-pub(crate) const NATIVE_PUSHES_IN_FLIGHT_MAX: usize = 100;
-/// Maximum number of origins whose VAPID tokens are kept. Devices choose the subdomains.
-pub(crate) const VAPID_TOKENS_MAX: usize = 1_024;
-/// A failure that one bad push token can cause is an alarm only if no wake-up has succeeded on its
-/// channel for this long.
-pub(crate) const PUSH_SUCCESS_AGE_MAX: Duration = Duration::from_secs(600);
 /// Maximum number of wake-ups in one request to the webhook.
 pub(crate) const WEBHOOK_WAKE_UPS_MAX: usize = 100;
 /// Maximum number of events that wait for the webhook. Further events are dropped.
@@ -119,12 +79,6 @@ pub(crate) const EVENTS_BATCH_MAX: usize = 1_000;
 /// Maximum number of bytes to read from a response to a wake-up. The connection is closed after a
 /// longer response.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 64 * 1024;
-/// Cap on the delay that a `Retry-After` header can request. Microsoft's push service may ask
-/// clients to wait for up to a day.
-pub(crate) const SERVER_RETRY_AFTER_MAX: Duration = Duration::from_secs(24 * 3600);
-/// The longest pause between two attempts of a request. If a server asks for a longer pause, the
-/// request ends, and its wake-ups are scheduled again.
-pub(crate) const REQUEST_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The minimum time between two warnings of the same kind about a webhook or a push service.
 pub(crate) const REQUEST_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of bytes that are logged from the body of an error response.
@@ -132,9 +86,6 @@ pub(crate) const REFUSAL_REASON_BYTES_MAX: usize = 200;
 /// How long a push service keeps a wake-up for a device that is switched off, seconds. This default
 /// applies if the store does not say when the messages expire.
 pub(crate) const PUSH_TTL_DEFAULT_S: u64 = 24 * 3600;
-/// The longest TTL that all push services support, in seconds. Google has the lowest limit: 28
-/// days.
-pub(crate) const PUSH_TTL_MAX_S: u64 = 28 * 24 * 3600;
 /// How long a shutdown waits for the last wake-ups, and then again for the last events.
 pub(crate) const WAKE_UPS_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The push services of Google, Mozilla, Apple and Microsoft, which are allowed by default. Some
@@ -163,8 +114,6 @@ pub(crate) const PUSH_BACKOFF_MAX_MS: u64 = 600_000;
 
 /// How long a shutdown waits until all requests are answered.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
-/// The interval of pings on an idle connection from a gateway, and the timeout of a ping.
-pub(crate) const HTTP2_PING_INTERVAL: Duration = Duration::from_secs(5);
 
 const _: () = assert!(STORE_ITEMS_MIN <= STORE_ITEMS_INITIAL);
 const _: () = assert!(STORE_ITEMS_INITIAL <= STORE_ITEMS_MAX);

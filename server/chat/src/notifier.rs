@@ -28,7 +28,6 @@ mod schedule;
 mod shared_schedule;
 mod trial;
 mod wake_up;
-mod wake_up_queue;
 mod web_push;
 #[cfg(test)]
 mod web_push_tests;
@@ -62,10 +61,11 @@ pub use self::{
     web_push::VapidKeyError,
     webhook::{REPLAY_WINDOW_S, SecretsError},
 };
-use crate::{
-    config::PushConfig,
-    limits::{LOOKUP_DEVICES_PER_CELL_MAX, WAKE_UPS_DRAIN_TIMEOUT},
-};
+use crate::{config::PushConfig, limits::WAKE_UPS_DRAIN_TIMEOUT};
+
+/// Maximum number of devices of one other cell whose look-up is in flight. Further ones are
+/// postponed.
+const LOOKUP_DEVICES_PER_CELL_MAX: usize = 4_096;
 
 /// Schedules wake-ups and sends them in a task.
 pub(crate) struct Notifier {
@@ -225,7 +225,8 @@ impl WakeUpTask {
                 queue.push(request).err().map(|request| (request.due, &metrics.web_push))
             }
             PushToken::Webhook => {
-                let native = native.iter().find(|it| it.0.device_token(&push_token).is_some());
+                let native =
+                    native.iter().find(|(sender, _)| sender.device_token(&push_token).is_some());
                 let (queue, channel) = match (native, webhook) {
                     (Some((sender, queue)), _) => (queue, metrics.of_native(sender)),
                     (None, Some(queue)) => (queue, &metrics.webhook),
@@ -253,7 +254,8 @@ fn offline_devices<'a>(
     item: &'a enqueue_request::Item,
     result: &'a enqueue_response::Result,
 ) -> impl Iterator<Item = DeviceRef> + 'a {
-    let user = item.to.as_ref().filter(|_| item.kind() == Kind::Content).map(|to| &to.user);
+    let is_content = item.kind() == Kind::Content;
+    let user = if is_content { item.to.as_ref().map(|to| &to.user) } else { None };
     let from_user = item.from.as_ref().map_or(&[][..], |from| &from.user);
     let user =
         user.filter(|user| !result.is_muted && !is_silent(&item.message_id, from_user, user));

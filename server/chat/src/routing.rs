@@ -7,17 +7,47 @@
 
 mod chat_api;
 mod concurrency_limit;
-mod item_outcome;
 mod metrics;
 mod ordered_sends;
 mod own_copies;
 mod receipt_merger;
-mod retry_after;
 mod route_stream;
 mod router;
+
+use switchboard_api::v1::{ItemStatus, enqueue_response};
 
 pub use self::chat_api::PERMISSIONS;
 pub(crate) use self::{
     chat_api::{ChatApi, rpcs},
     router::Router,
 };
+
+/// How the store answered one item.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct ItemOutcome {
+    status: ItemStatus,
+    /// The time at which the item was stored, Unix milliseconds; 0 if it was not stored.
+    at_ms: u64,
+}
+
+impl ItemOutcome {
+    /// The outcome of an item that the store did not answer.
+    const MISSING: Self = Self { status: ItemStatus::Unavailable, at_ms: 0 };
+
+    fn from_results(results: &[enqueue_response::Result]) -> Vec<Self> {
+        results
+            .iter()
+            .map(|result| Self { status: result.status(), at_ms: result.enqueued_at_ms })
+            .collect()
+    }
+
+    /// Whether this attempt or an earlier one has stored the item.
+    fn is_durable(&self) -> bool {
+        matches!(self.status, ItemStatus::Ok | ItemStatus::Duplicate)
+    }
+}
+
+/// Whether the same item may succeed if it is sent again.
+fn is_retryable(status: ItemStatus) -> bool {
+    matches!(status, ItemStatus::Overloaded | ItemStatus::Unavailable)
+}

@@ -1,6 +1,6 @@
 //! Starting, running and stopping a chat process.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use switchboard_api::{
     limits::REQUEST_BYTES_MAX,
@@ -25,10 +25,13 @@ use tracing::warn;
 use crate::{
     ChatConfig,
     delivery::PushDispatcher,
-    limits::{DRAIN_TIMEOUT, HTTP2_PING_INTERVAL},
+    limits::DRAIN_TIMEOUT,
     notifier::{EventWebhook, Notifier, NotifierStartError},
     routing::{self, ChatApi, Router},
 };
+
+/// The interval of pings on an idle connection from a gateway, and the timeout of a ping.
+const HTTP2_PING_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Why a chat process did not start.
 #[derive(Debug, thiserror::Error)]

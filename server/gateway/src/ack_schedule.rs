@@ -9,7 +9,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::limits::{ACK_ROUND_SPLITS_MAX, ACKS_PER_ROUND};
+/// A round of acks occupies its event loop for about 15 µs an ack. Beyond this size, rounds become shorter.
+const ACKS_PER_ROUND: u32 = 16;
+
+/// The shortest round is this many times shorter than the longest.
+const ACK_ROUND_SPLITS_MAX: u32 = 32;
 
 #[derive(Debug)]
 pub(crate) struct AckSchedule {

@@ -3,9 +3,12 @@
 //! A cell is probed only while there is traffic for it, and while it is cut off. A shard that moves
 //! or elects a leader does not cut its cell off.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -17,10 +20,22 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::limits::{
-    CELL_CUT_OFF_AFTER, CELL_PROBE_CANDIDATES_MAX, CELL_PROBE_INTERVAL, CELL_PROBE_STEP,
-    CELL_PROBE_TIMEOUT, CELL_PROBE_USERS,
-};
+/// The pause between two probes of a cell.
+const CELL_PROBE_INTERVAL: Duration = Duration::from_millis(500);
+
+const CELL_PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// A probe asks about up to this many users, so that one failed shard does not cut a cell off.
+const CELL_PROBE_USERS: usize = 8;
+
+/// How long a probe waits before it also asks about the next user.
+const CELL_PROBE_STEP: Duration = Duration::from_millis(125);
+
+/// Maximum number of made-up names that a probe hashes to find users of the cell.
+const CELL_PROBE_CANDIDATES_MAX: usize = 16_384;
+
+/// A cell is cut off when its probes have failed for this time.
+const CELL_CUT_OFF_AFTER: Duration = Duration::from_secs(2);
 
 /// What a connection needs to know about cells.
 pub(crate) trait CellDirectory: std::fmt::Debug + Send + Sync {

@@ -9,7 +9,6 @@
 //!   to send events to the connection.
 
 mod ack_queue;
-mod busy_meter;
 mod chat_reply;
 mod close_reason;
 mod conversation;
@@ -20,16 +19,15 @@ mod direct_receipts;
 mod handle;
 mod mailbox;
 mod outbound_lanes;
+mod pace;
 mod pending_events;
 mod plain_frame;
 mod receipt_queue;
 mod send_queue;
 mod state;
 mod table;
-mod write_stall;
 
 pub(crate) use self::{
-    busy_meter::BusyMeter,
     chat_reply::ChatReply,
     close_reason::CloseReason,
     conversation::{
@@ -41,13 +39,13 @@ pub(crate) use self::{
     direct_receipts::{AnswerAddress, DirectReceipt, OutgoingReceipt, ReceiptAnswer},
     handle::{CoarseInstant, ConnectionHandle, PushOutcome},
     mailbox::{ClaimedSession, FetchedPage, PageRequest},
+    pace::{BusyMeter, WriteStallDetector},
     pending_events::{ConnectionEvent, PendingEvents},
     plain_frame::PlainFrame,
     receipt_queue::ReceiptBatch,
     send_queue::SendBatch,
     state::ConnectionState,
     table::{ConnectionFinder, ConnectionTable, close_overdue_connections},
-    write_stall::WriteStallDetector,
 };
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use self::{chat_reply::ReplyOutcome, receipt_queue::ReceiptPurpose};

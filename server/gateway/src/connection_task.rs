@@ -1,10 +1,12 @@
-//! The task of one connection: moves frames between the socket and the conversation, and has the
-//! conversation's actions executed.
+//! The task of one connection. It moves frames between the socket and the conversation, and passes
+//! the conversation's actions to an executor.
+//!
+//! The task works in *turns*: it reads frames, handles the events from other tasks, and writes to
+//! the socket once. Signals bypass the conversation, so an idle connection stays compacted.
 
 mod executor;
 mod key_requests;
 mod read_throttle;
-mod signals;
 mod token_renewal;
 mod traces;
 
@@ -17,7 +19,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use switchboard_api::device::v1::{ServerFrame, client_frame, error::Code, redirect::Reason};
+use switchboard_api::{
+    device::v1::{
+        SendSignal, ServerFrame, Signal, client_frame, error::Code, redirect::Reason,
+        server_frame::Frame,
+    },
+    v1::ItemStatus,
+    validate,
+};
 use switchboard_process::event_loops::spawn_yielding_connection;
 use tokio::time::{Sleep, sleep_until, timeout};
 
@@ -31,13 +40,18 @@ use crate::{
     },
     gateway::{Gateway, RegisteredConnection},
     limits::{
-        CLOSE_TIMEOUT, FINAL_ACKS_TIMEOUT, FRAMES_PER_TURN_MAX, READ_CHUNK_BYTES,
-        WRITE_QUEUE_BYTES_MAX,
+        CLOSE_TIMEOUT, READ_CHUNK_BYTES, SIGNAL_WRITE_QUEUE_BYTES_MAX, WRITE_QUEUE_BYTES_MAX,
     },
     metrics::GatewayMetrics,
     transport::{DeviceSocket, SocketError},
     user_limits::Demand,
 };
+
+/// Maximum number of frames that the task of a connection handles before it looks for other events.
+const FRAMES_PER_TURN_MAX: usize = 64;
+
+/// How long a closed connection waits for the store to apply its last acknowledgements.
+const FINAL_ACKS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Everything that the gateway holds for a connected device.
 struct ConnectionTask {
@@ -51,6 +65,16 @@ struct ConnectionTask {
     is_renewing_token: bool,
     /// The end of the current [`Deferral`].
     deferred_until: Option<CoarseInstant>,
+}
+
+/// Why a turn has stopped reading frames.
+enum ReadEnd {
+    NoMoreFrames,
+    /// The socket may have more frames, but they wait for a later turn.
+    Paused,
+    /// The socket has ended or failed. The turn still completes, because the sends that were read
+    /// before must go to a chat.
+    SocketEnded(CloseReason),
 }
 
 /// Spawns the task that serves a device after its login. Drops `guard` when the connection ends.
@@ -130,7 +154,8 @@ impl ConnectionTask {
         let releases = reason.releases_session();
         self.handle().defer(DeferredEvents::None);
         self.close_conversation();
-        self.io.throttle.count_close(self.state.active().map_or(0, |it| it.unacked_bytes()));
+        let unacked_bytes = self.state.active().map_or(0, |it| it.unacked_bytes());
+        self.io.throttle.count_close(unacked_bytes);
         self.poll_throttle();
         self.gateway().user_limits.charge_soon(self.handle().user());
         close(&mut self.io.socket, reason).await;
@@ -158,7 +183,7 @@ impl ConnectionTask {
     }
 
     async fn serve(&mut self) -> Result<Infallible, CloseReason> {
-        // What the login has started comes before the answer to any frame.
+        // Handle the events from the login first, so that their frames precede any answer.
         poll_fn(|cx| Poll::Ready(self.process_events(self.context(), cx))).await?;
         poll_fn(|cx| match self.take_turn(cx) {
             Ok(()) => Poll::Pending,
@@ -167,8 +192,8 @@ impl ConnectionTask {
         .await
     }
 
-    /// Reads what has arrived, handles it and the events of other tasks, and writes the socket once. If
-    /// there is more to do, the connection queues for another turn.
+    /// Handles the frames that have arrived and the events from other tasks, and then writes to the
+    /// socket once. If there is more to do, the connection queues for another turn.
     fn take_turn(&mut self, cx: &mut Context<'_>) -> Result<(), CloseReason> {
         let context = self.context();
         if self.handle().is_busy() || self.busy_meter.sends_often() {
@@ -180,12 +205,17 @@ impl ConnectionTask {
             return Ok(());
         }
         let bytes_before = self.io.socket.bytes_read();
-        let read = self.read_frames(context, cx)?;
+        let read_end = self.read_frames(context, cx)?;
         let pushes_due_at = if deferral.events == DeferredEvents::None {
             let read_bytes = self.io.socket.bytes_read().wrapping_sub(bytes_before);
-            deferral = self.begin_deferral(read.is_pending(), read_bytes, context.now);
+            let has_read_all = matches!(read_end, ReadEnd::NoMoreFrames);
+            deferral = self.begin_deferral(has_read_all, read_bytes, context.now);
             let due_at = self.process_events(context, cx)?;
-            if let Some(at) = due_at.filter(|at| Some(*at) < deferral.ends_at(context.now)) {
+            // The deferral must not outlast the wait of an early push.
+            if let Some(at) = due_at
+                && let Some(ends_at) = deferral.ends_at(context.now)
+                && at < ends_at
+            {
                 self.deferred_until = Some(self.gateway().connections.to_coarse(at));
             }
             due_at
@@ -199,9 +229,14 @@ impl ConnectionTask {
         {
             return Err(socket_failure_reason(self.gateway(), &error));
         }
-        let has_read_all = read.map(|ended| ended.map_or(Ok(()), Err))?.is_pending();
+        let has_read_all = match read_end {
+            ReadEnd::NoMoreFrames => true,
+            ReadEnd::Paused => false,
+            ReadEnd::SocketEnded(reason) => return Err(reason),
+        };
         let read_at = self.poll_throttle();
-        if !self.is_write_queue_full() && (was_full || (!has_read_all && read_at.is_none())) {
+        let can_read_more = !has_read_all && read_at.is_none();
+        if !self.is_write_queue_full() && (was_full || can_read_more) {
             cx.waker().wake_by_ref();
         }
         let stall_at = self.write_stall_at(context.now)?;
@@ -211,7 +246,7 @@ impl ConnectionTask {
         Ok(())
     }
 
-    /// A deferral ends early if an event has woken the task.
+    /// Returns what is left of the current deferral. It ends early if an event has woken the task.
     fn find_remaining_deferral(&self, now: Instant) -> Deferral {
         let Some(until) = self.deferred_until else { return Deferral::default() };
         let duration = until.duration_since(self.gateway().connections.to_coarse(now));
@@ -220,15 +255,17 @@ impl ConnectionTask {
         Deferral { events, duration }
     }
 
-    /// Only small turns gain from being joined. After a turn without work, nothing is deferred.
+    /// Decides which events wait for the next turn. Deferring pays only after a small turn, so
+    /// nothing is deferred after a large turn or after one without work.
     fn begin_deferral(&mut self, has_read_all: bool, read_bytes: u32, now: Instant) -> Deferral {
         let is_small_turn = self.busy_meter.sends_often()
             && has_read_all
             && read_bytes < READ_CHUNK_BYTES as u32
             && (read_bytes > 0 || self.handle().has_events());
-        let stream = self.io.chat_stream.as_ref().filter(|_| is_small_turn);
-        let deferral =
-            stream.map(|it| Deferral::for_route_delay(it.delay(now))).unwrap_or_default();
+        let deferral = match &self.io.chat_stream {
+            Some(stream) if is_small_turn => Deferral::for_route_delay(stream.delay(now)),
+            _ => Deferral::default(),
+        };
         self.handle().defer(deferral.events);
         self.deferred_until =
             deferral.ends_at(now).map(|at| self.gateway().connections.to_coarse(at));
@@ -240,7 +277,11 @@ impl ConnectionTask {
     }
 
     fn set_timer(&mut self, at: Option<Instant>, cx: &mut Context<'_>) {
-        let Some(at) = at.map(Into::into) else { return self.timer = None };
+        let Some(at) = at else {
+            self.timer = None;
+            return;
+        };
+        let at = tokio::time::Instant::from_std(at);
         let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(at)));
         if at != timer.deadline() {
             timer.as_mut().reset(at);
@@ -252,7 +293,8 @@ impl ConnectionTask {
 
     fn count_items(&mut self, items: u32, now: CoarseInstant) {
         let handle = &self.registration.handle;
-        handle.set_busy(self.busy_meter.count(items, handle.is_busy(), now));
+        let is_busy = self.busy_meter.count(items, handle.is_busy(), now);
+        handle.set_busy(is_busy);
     }
 
     fn poll_throttle(&mut self) -> Option<Instant> {
@@ -313,16 +355,14 @@ impl ConnectionTask {
         Ok(())
     }
 
-    /// Handles frames until the socket has no more, and then returns `Pending`. Stops earlier after
-    /// `FRAMES_PER_TURN_MAX` frames, when the connection becomes busy, when the throttle demands it, or
-    /// when the write queue is full.
-    ///
-    /// The end of the socket is a result and no error, because the sends before it must still go to a chat.
+    /// Handles frames until the socket has no more. Pauses earlier after [`FRAMES_PER_TURN_MAX`]
+    /// frames, when the connection becomes busy, when the throttle demands it, or when the write
+    /// queue is full.
     fn read_frames(
         &mut self,
         context: ConversationContext,
         cx: &mut Context<'_>,
-    ) -> Result<Poll<Option<CloseReason>>, CloseReason> {
+    ) -> Result<ReadEnd, CloseReason> {
         let was_calm = !self.handle().is_busy();
         let coarse_now = self.gateway().connections.to_coarse(context.now);
         for _ in 0..FRAMES_PER_TURN_MAX {
@@ -335,11 +375,12 @@ impl ConnectionTask {
             }
             let bytes_read = self.io.socket.bytes_read();
             let frame = match self.io.socket.poll_next(cx) {
-                Poll::Pending => return Ok(Poll::Pending),
+                Poll::Pending => return Ok(ReadEnd::NoMoreFrames),
                 Poll::Ready(Ok(Some(frame))) => frame.frame,
-                Poll::Ready(Ok(None)) => return Ok(Some(CloseReason::DeviceGone).into()),
+                Poll::Ready(Ok(None)) => return Ok(ReadEnd::SocketEnded(CloseReason::DeviceGone)),
                 Poll::Ready(Err(error)) => {
-                    return Ok(Some(socket_failure_reason(self.gateway(), &error)).into());
+                    let reason = socket_failure_reason(self.gateway(), &error);
+                    return Ok(ReadEnd::SocketEnded(reason));
                 }
             };
             self.handle().record_data(coarse_now);
@@ -355,7 +396,7 @@ impl ConnectionTask {
                 frame => self.handle_frame(frame, context)?,
             }
         }
-        Ok(Poll::Ready(None))
+        Ok(ReadEnd::Paused)
     }
 
     fn handle_frame(
@@ -409,9 +450,40 @@ impl ConnectionTask {
         }
         Poll::Ready(())
     }
+
+    /// Passes on a signal of the device. The device gets no answer, so it does not learn whether
+    /// the recipient is connected. An invalid signal ends the connection.
+    fn relay_signal(&mut self, signal: &SendSignal) -> Result<(), CloseReason> {
+        validate::signal(signal).map_err(|fault| {
+            let code = match fault.status() {
+                ItemStatus::TooLarge => Code::TooLarge,
+                _ => Code::Invalid,
+            };
+            CloseReason::error(code, fault.to_string(), Duration::ZERO)
+        })?;
+        if !self.gateway().user_limits.admit_signal(self.handle().user_and_device(), now()) {
+            self.gateway().metrics.signals_rate_limited.increment(1);
+        } else {
+            self.gateway().metrics.signals_accepted.increment(1);
+            self.gateway().signals.submit(self.handle().device_ref(), signal);
+        }
+        Ok(())
+    }
+
+    /// Writes a signal to the device, unless the device reads too slowly.
+    fn write_signal(&mut self, signal: Signal) {
+        let frame = ServerFrame { frame: Some(Frame::Signal(signal)) };
+        let has_room = self.io.socket.queued_bytes() < SIGNAL_WRITE_QUEUE_BYTES_MAX;
+        if has_room && self.io.socket.queue(&frame).is_ok() {
+            self.gateway().metrics.signals_delivered.increment(1);
+        } else {
+            self.gateway().metrics.signals_dropped.increment(1);
+        }
+    }
 }
 
-/// Updates a context after frames were queued. All inputs of a turn share one reading of the clocks.
+/// Updates a context after frames were queued. The times stay, because a turn reads the clocks
+/// only once.
 fn with_queued_bytes(context: ConversationContext, io: &ConnectionIo) -> ConversationContext {
     ConversationContext { queued_bytes: io.socket.queued_bytes(), ..context }
 }

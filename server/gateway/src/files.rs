@@ -2,46 +2,79 @@
 //!
 //! ```text
 //!  FileRequest ─┬─ records   values in the owner's shard: which files exist, and their sizes
-//!               └─ held ─▶ packs ─▶ chunks    a directory or an S3 bucket ◀── sweep, health
+//!               └─ held ─▶ packs ─▶ chunks    a directory or an S3 bucket ◀── deletion
 //! ```
 //! A file exists while the store has its record, or while a backup index lists it. Records and
 //! indexes are values, so erasing a user removes them, and records expire. The sweep then deletes
 //! the chunks, once no recent backup of the store refers to them.
+//!
+//! The backup of a user consists of parts, and an index that names them. One write replaces the
+//! index, so a device that dies halfway leaves the previous backup whole.
+//!
+//! The alarm `attachments` says that the storage fails, or is not the one that other gateways use.
+//! A gateway whose storage has a [mark](deletion) of this cluster names that mark in a value, the
+//! *witness*, and renews it. A gateway that lacks the named mark has another storage. The witness
+//! of a storage that no gateway uses any more expires.
 
-mod backups;
 mod chunks;
 mod deletion;
 mod directory;
-mod health;
 mod held;
 mod name;
-mod ownership;
 mod packs;
 mod records;
 mod s3;
-mod sweep;
 #[cfg(test)]
 mod tests;
 
 use std::{
     io::{self, ErrorKind},
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
+use prost::Message as _;
 use switchboard_api::{
     device::v1::{FileRequest, FileResponse, file_request::Operation, file_response::Outcome},
-    files::{FILE_BYTES_MAX, FORMAT_FILE_PACKS, SEALED_CHUNK_BYTES, sealed_bytes},
+    files::{
+        BACKUP_PARTS_MAX, FILE_BYTES_MAX, FORMAT_FILE_PACKS, SEALED_CHUNK_BYTES, sealed_bytes,
+    },
+    v1::{ValueRef, ValueWrite},
 };
 use switchboard_sdk::{Client, Lane, PerLane};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::{
+    sync::{Notify, OwnedSemaphorePermit, Semaphore},
+    time::{Instant, sleep, timeout},
+};
 
 use self::{
-    chunks::ChunkStore, health::StorageHealth, held::HeldPacks, name::FileName,
+    chunks::ChunkStore,
+    deletion::{StorageOwner, witness_key},
+    held::HeldPacks,
+    name::FileName,
     records::FileRecords,
 };
-use crate::{config::AttachmentsConfig, limits::FILE_REQUESTS_IN_FLIGHT_MAX};
+use crate::{
+    config::AttachmentsConfig,
+    limits::{FILE_RECORDS_PER_CALL_MAX, STORAGE_CHECK_INTERVAL, STORAGE_WITNESS_LIFE},
+};
+
+/// Requests about files in flight, over all connections. Each holds at most one chunk.
+const FILE_REQUESTS_IN_FLIGHT_MAX: usize = 512;
+
+/// The shortest time between two checks of the storage.
+const STORAGE_CHECK_PAUSE: Duration = Duration::from_secs(5);
+
+/// A failed request keeps the alarm raised for this long, even if the check passes.
+const STORAGE_FAILURE_MEMORY: Duration = Duration::from_secs(30);
+
+/// How long a part of a backup is kept if no index names it.
+const UNLISTED_PART_LIFE: Duration = Duration::from_secs(86_400);
 
 pub(crate) struct FileService {
     records: FileRecords,
@@ -190,6 +223,161 @@ impl FileService {
         }
         self.chunks.store_chunk(name, index, data).await
     }
+
+    /// Returns the user's backup index and its version. The version is 0 if there is no index.
+    async fn load_index(&self, user: &Bytes) -> Result<(StoredIndex, u64), FileRequestError> {
+        let value = self.records.client.get_value(index_key(user)).await?.unwrap_or_default();
+        let damaged = FileRequestError::Invalid("the stored backup index is damaged");
+        Ok((StoredIndex::decode(value.data).or(Err(damaged))?, value.version))
+    }
+
+    async fn read_index(&self, user: &Bytes) -> Result<FileResponse, FileRequestError> {
+        let (index, version) = self.load_index(user).await?;
+        Ok(FileResponse { data: index.encrypted, version, ..<_>::default() })
+    }
+
+    async fn write_index(
+        &self,
+        user: &Bytes,
+        request: FileRequest,
+    ) -> Result<FileResponse, FileRequestError> {
+        let new = StoredIndex { parts: request.parts, encrypted: request.data };
+        // The store keeps the index in memory. Bound its size by the number of parts, which count
+        // against the quota.
+        if new.ids().len() > BACKUP_PARTS_MAX || new.encrypted.len() > new.parts.len() + 1024 {
+            return Err(Outcome::QuotaExceeded.into());
+        }
+        let (old, version) = self.load_index(user).await?;
+        if version != request.version {
+            return Err(Outcome::Conflict.into());
+        }
+        let added = new.parts_not_in(&old, user);
+        let mut missing = Vec::new();
+        for batch in added.chunks(FILE_RECORDS_PER_CALL_MAX) {
+            let sizes = self.records.sizes(batch).await?;
+            for (part, size) in batch.iter().zip(sizes) {
+                if size.is_none() {
+                    missing.extend(part.id);
+                }
+            }
+        }
+        if !missing.is_empty() {
+            return Ok(FileResponse {
+                outcome: Outcome::NotFound.into(),
+                data: missing.into(),
+                version,
+            });
+        }
+        let write = ValueWrite::put(index_key(user), new.encode_to_vec());
+        if let Err(error) = self.records.client.write_value(write.expecting_version(version)).await
+        {
+            let is_replaced = self.load_index(user).await?.1 != version;
+            return Err(if is_replaced { Outcome::Conflict.into() } else { error.into() });
+        }
+        let replaced = old.parts_not_in(&new, user);
+        for name in &replaced {
+            self.records.delete(name).await?;
+        }
+        self.discard(&replaced).await?;
+        Ok(FileResponse::default())
+    }
+
+    async fn read_part(&self, name: &FileName) -> Result<Bytes, FileRequestError> {
+        if !self.load_index(&name.owner).await?.0.ids().contains(&name.id) {
+            return Err(Outcome::NotFound.into());
+        }
+        self.chunks.read(name, 0).await
+    }
+
+    /// Stores a part of a backup. Its record is admitted after the data is durable, so an index can
+    /// list only durable parts.
+    async fn write_part(&self, name: &FileName, data: Bytes) -> Result<(), FileRequestError> {
+        let bytes = data.len() as u64;
+        self.records.reserve(name, bytes).await?;
+        if self.chunks.list_chunks(name).await?.is_empty() {
+            self.note_upload(name).await?;
+        }
+        self.chunks.write_part(name, data).await?;
+        self.records.admit(name, bytes, UNLISTED_PART_LIFE).await
+    }
+
+    fn describe_failure(&self, error: &io::Error) -> String {
+        format!("devices cannot send or get files, because {} fails: {error}", self.chunks)
+    }
+
+    fn note_failure(&self, error: &FileRequestError) {
+        let FileRequestError::Chunks(cause) = error else { return };
+        if error.is_lasting() {
+            let text = self.describe_failure(cause);
+            *self.health.failure.lock() = Some((Instant::now(), text.clone()));
+            self.records.client.alarms().set(ALARM, Some(text));
+        }
+        self.health.check_soon.notify_one();
+    }
+
+    pub(crate) async fn check_regularly(self: Arc<Self>) {
+        if self.records.quota_bytes == 0 {
+            return;
+        }
+        loop {
+            let is_healthy = self.check().await;
+            sleep(STORAGE_CHECK_PAUSE).await;
+            if is_healthy {
+                _ = timeout(STORAGE_CHECK_INTERVAL, self.health.check_soon.notified()).await;
+            }
+        }
+    }
+
+    /// Raises or clears the alarm. Returns false if it is raised, or if the store has not answered.
+    async fn check(&self) -> bool {
+        let checked = match self.chunks.check().await {
+            Ok(()) => self.is_shared().await,
+            Err(error) => Err(FileRequestError::Chunks(error)),
+        };
+        let text = match checked {
+            Ok(true) => {
+                let failure = self.health.failure.lock().clone();
+                match failure {
+                    Some((at, text)) if at.elapsed() < STORAGE_FAILURE_MEMORY => Some(text),
+                    _ => None,
+                }
+            }
+            Ok(false) => Some(format!(
+                "files that were sent through other gateways are not found, because those do not \
+                 use {}: give all gateways the same directory or bucket",
+                self.chunks
+            )),
+            Err(FileRequestError::Chunks(error)) => Some(self.describe_failure(&error)),
+            Err(_) => return false,
+        };
+        let is_healthy = text.is_none();
+        self.records.client.alarms().set(ALARM, text);
+        is_healthy
+    }
+
+    /// Returns false if the witness names another storage.
+    async fn is_shared(&self) -> Result<bool, FileRequestError> {
+        if !self.may_write_packs().await? {
+            return Ok(true);
+        }
+        let witness = self.records.client.get_value(witness_key()).await?;
+        let mut owner = self.find_owner().await?;
+        if owner == StorageOwner::Unknown && self.records.has_admitted.load(Ordering::Relaxed) {
+            owner = self.mark_unless_restored().await?;
+        }
+        let marks = self.list_marks().await?;
+        let mark = match &witness {
+            Some(witness) => marks.into_iter().find(|it| *it == witness.data),
+            None => marks.into_iter().next(),
+        };
+        let Some(mark) = mark else { return Ok(witness.is_none()) };
+        if owner == StorageOwner::ThisCluster {
+            let renewal = ValueWrite::put(witness_key(), mark).with_ttl(STORAGE_WITNESS_LIFE);
+            let renewal = renewal.expecting_version(witness.map_or(0, |it| it.version));
+            self.records.client.write_values(vec![renewal]).await?;
+        }
+        Ok(true)
+    }
 }
 
 /// Why a request about a file has failed.
@@ -227,4 +415,39 @@ impl From<io::Error> for FileRequestError {
             _ => Self::Chunks(error),
         }
     }
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct StoredIndex {
+    #[prost(bytes = "bytes", tag = "1")]
+    parts: Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    encrypted: Bytes,
+}
+
+impl StoredIndex {
+    fn ids(&self) -> &[[u8; 16]] {
+        self.parts.as_chunks().0
+    }
+
+    fn parts_not_in(&self, other: &Self, owner: &Bytes) -> Vec<FileName> {
+        let mut seen: foldhash::HashSet<_> = other.ids().iter().collect();
+        let ids = self.ids().iter().filter(|id| seen.insert(*id));
+        ids.map(|id| FileName { owner: owner.clone(), id: *id, is_backup: true }).collect()
+    }
+}
+
+fn index_key(user: &Bytes) -> ValueRef {
+    ValueRef { key: "index".into(), namespace: "switchboard.recovery".into(), user: user.clone() }
+}
+
+const ALARM: &str = "attachments";
+
+#[derive(Default)]
+struct StorageHealth {
+    /// The last request of a device that waiting would not mend. The check may miss its cause, such
+    /// as the rights of one folder.
+    failure: Mutex<Option<(Instant, String)>>,
+    /// Starts the next check early.
+    check_soon: Notify,
 }

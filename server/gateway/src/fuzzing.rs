@@ -143,7 +143,9 @@ impl ConversationFuzzer {
             0..2 => {
                 let message = self.store_message();
                 // One of four pushes is lost.
-                if let Some(message) = message.filter(|_| !input.next().is_multiple_of(4)) {
+                if let Some(message) = message
+                    && !input.next().is_multiple_of(4)
+                {
                     self.handle(ConversationInput::Push { message: &message, receipt_to: None });
                 }
             }

@@ -16,7 +16,6 @@ use crate::{
     config::GatewayConfig,
     connection::{ConnectionEvent, ConnectionHandle, ConnectionTable},
     files::FileService,
-    limits::{REDIRECTED_RELEASE_DELAY, RELEASE_AT_SHUTDOWN_MAX},
     metrics::GatewayMetrics,
     route::ChatStreams,
     sessions::{
@@ -29,6 +28,12 @@ use crate::{
     tokens::{TokenChecker, TokenGrant},
     user_limits::UserLimits,
 };
+
+/// The session of a redirected device is released after this time.
+const REDIRECTED_RELEASE_DELAY: Duration = Duration::from_secs(5);
+
+/// How long a shutdown waits for the release of a device that has to be woken up.
+const RELEASE_AT_SHUTDOWN_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) struct Gateway {
     pub(crate) config: GatewayConfig,

@@ -22,7 +22,7 @@
 //! - The messages of a mailbox are written in the order of their seq.
 //! - A message is acknowledged at the store only after its receipt is durable, or has been
 //!   acknowledged by the sender's device.
-//! - Every queue has a bound in `limits.rs`.
+//! - Every queue has a named bound, beside its use or in `limits.rs`.
 
 #![forbid(unsafe_code)]
 

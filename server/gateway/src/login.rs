@@ -1,20 +1,20 @@
 //! How a device logs in.
 //!
 //! ```text
-//!   accept ─▶ address_limit ─▶ transport's handshake ─▶ handshake: Hello
-//!     └─ trusted_proxies: the device's address             ├─ tokens: is it valid for the device?
+//!   accept ─▶ addresses ─────▶ transport's handshake ─▶ handshake: Hello
+//!                                                          ├─ tokens: is it valid for the device?
 //!                                                          ├─ queue: wait for a turn within the budget
 //!                                                          ├─ arrival: has a newer login overtaken it?
 //!                                                          └─ claim the session ─▶ Welcome
 //! ```
-//! Then `connection_task` serves the device.
+//! `addresses` finds the device's address behind proxies, and limits the connections from it. After
+//! the Welcome, `connection_task` serves the device.
 
 mod accept;
-mod address_limit;
+mod addresses;
 mod arrival;
 mod handshake;
 mod queue;
-mod trusted_proxies;
 
 pub use self::accept::WebSocketPort;
 pub(crate) use self::accept::{accept_quic, accept_tcp};
@@ -26,7 +26,7 @@ use switchboard_process::tasks::spawn;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::{
-    address_limit::AddressLimiter,
+    addresses::AddressLimiter,
     queue::{LoginAdmission, LoginQueue},
 };
 use crate::{

@@ -1,7 +1,7 @@
 //! Checks whether chat processes and this gateway reach each other. Sets alarms, and the readiness
 //! of the gateway.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use switchboard_api::v1::{GatewayInfo, register_request::Kind};
 use switchboard_process::Readiness;
@@ -9,7 +9,10 @@ use switchboard_sdk::Client;
 use switchboard_transport::InboundStreams;
 use tokio::time::Instant;
 
-use crate::{gateway::Gateway, limits::NO_CHAT_ALARM_DELAY};
+use crate::gateway::Gateway;
+
+/// A gateway that has had no stream to a chat for this time raises an alarm.
+const NO_CHAT_ALARM_DELAY: Duration = Duration::from_secs(5);
 
 /// Keeps the alarms and `readiness` up to date until the future is dropped. `advertise` is the
 /// address at which chat processes connect. The gateway is ready while it is registered, accepts
@@ -59,16 +62,15 @@ pub(crate) async fn run(
 fn no_chat_alarm(registered: &[GatewayInfo]) -> String {
     let chats: Vec<_> =
         registered.iter().map(|chat| format!("`{}` at {}", chat.name, chat.address)).collect();
-    match chats.is_empty() {
-        true => {
-            "devices cannot send messages, because no chat process is registered: start one with \
+    if chats.is_empty() {
+        "devices cannot send messages, because no chat process is registered: start one with \
                  `switchboard chat`"
-                .to_owned()
-        }
-        false => format!(
+            .to_owned()
+    } else {
+        format!(
             "devices cannot send messages, because no chat process answers: {}. Start it, or set \
              its `advertise` to an address that gateways reach",
             chats.join(", ")
-        ),
+        )
     }
 }

@@ -11,32 +11,43 @@
 //! of receipts, and gets exactly one reply. When a stream breaks, its items get UNAVAILABLE, and
 //! the connection sends them again, in order, on another stream.
 
-mod batch;
 mod chat_stream;
 mod congestion;
 mod queue;
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use parking_lot::RwLock;
-use switchboard_api::v1::{ConnectionChange, DeviceRef, GatewayInfo, register_request::Kind};
+use switchboard_api::{
+    device::v1::Send,
+    v1::{ConnectionChange, ConnectionRef, DeviceRef, GatewayInfo, register_request::Kind},
+};
 use switchboard_process::{event_loops, tasks::spawn};
-use switchboard_sdk::Client;
+use switchboard_sdk::{Client, Lane};
 use switchboard_transport::{Credentials, InProcessNetwork, KeepAlive, endpoint};
 use tokio::{runtime::Handle, sync::Notify};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
 use self::chat_stream::ChatTarget;
-pub(crate) use self::{
-    batch::{RouteBatch, RouteItems, divide_by_lane},
-    chat_stream::ChatStream,
-};
 use crate::{
-    connection::ReceiptAnswer,
-    limits::{CONNECT_TIMEOUT, PROBE_INTERVAL, PROBE_WAIT_MAX},
+    connection::{
+        ChatReply, ConnectionHandle, ConversationInput, ReceiptAnswer, ReceiptBatch, SendBatch,
+    },
     metrics::GatewayMetrics,
 };
+
+pub(crate) use self::chat_stream::ChatStream;
+
+/// Timeout for connecting to a chat process or to another gateway.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Interval of the HTTP/2 keepalive pings sent to gRPC servers.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Timeout of a keepalive ping to a gRPC server. It is short, because sends wait for a dead chat
+/// until its failure is detected.
+const PROBE_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Connects to another process.
 pub(crate) async fn connect_channel(
@@ -191,5 +202,76 @@ impl ChatStreams {
         };
         stream.run(on_break).await;
         self.streams.write().retain(|other| !Arc::ptr_eq(other, &stream));
+    }
+}
+
+/// Items that are queued, sent and lost together. If they were separated, a send could succeed
+/// although an earlier send to the same user failed, and the messages would change their order.
+#[derive(Debug)]
+pub(crate) struct RouteBatch {
+    pub(crate) connection: Arc<ConnectionHandle>,
+    /// The sender's connection, if the sender accepts direct receipts.
+    pub(crate) receipt_to: Option<ConnectionRef>,
+    pub(crate) items: RouteItems,
+}
+
+#[derive(Debug)]
+pub(crate) enum RouteItems {
+    Sends(SendBatch),
+    /// Receipts, with the id of their request.
+    Receipts(u64, Box<ReceiptBatch>),
+}
+
+/// Divides the sends of `sender` among the lanes. The lane is `None` for the sends to a recipient if
+/// they need two other cells: the recipient's, and the sender's for a copy.
+pub(crate) fn divide_by_lane(
+    client: &Client,
+    sender: &[u8],
+    mut sends: SendBatch,
+) -> impl Iterator<Item = (Option<Lane>, SendBatch)> + use<> {
+    let mut batches = Vec::<(Option<Lane>, SendBatch)>::new();
+    sends.sort_by(|(_, one), (_, other)| one.to_user.cmp(&other.to_user));
+    for to_one in sends.chunk_by(|(_, one), (_, other)| one.to_user == other.to_user) {
+        let lane = lane_of_sends(client, sender, to_one);
+        match batches.iter_mut().find(|(other, _)| *other == lane) {
+            Some((_, batch)) => batch.extend_from_slice(to_one),
+            None => batches.push((lane, to_one.to_vec())),
+        }
+    }
+    batches.into_iter()
+}
+
+fn lane_of_sends(client: &Client, sender: &[u8], to_one: &[(u64, Arc<Send>)]) -> Option<Lane> {
+    let copy_to = to_one.iter().any(|(_, send)| send.to_own_devices).then_some(sender);
+    let lane = client.lane_of_message(&to_one.first()?.1.to_user, copy_to);
+    let copy_lane = copy_to.map_or(Lane::HOME, |sender| client.lane_of(sender));
+    [Lane::HOME, lane].contains(&copy_lane).then_some(lane)
+}
+
+impl RouteBatch {
+    /// Each receipt counts, because each may be a write at the store.
+    fn item_count(&self) -> usize {
+        match &self.items {
+            RouteItems::Sends(sends) => sends.len(),
+            RouteItems::Receipts(_, batch) => batch.message_ids.len(),
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        match &self.items {
+            RouteItems::Sends(sends) => sends.iter().map(|(_, send)| send.body.len()).sum(),
+            RouteItems::Receipts(_, batch) => batch.message_ids.len() * 16,
+        }
+    }
+
+    /// Gives all items the same reply.
+    pub(crate) fn reply(&self, reply: ChatReply) {
+        let replied = |id: u64| ConversationInput::ChatReplied { id, reply };
+        match &self.items {
+            RouteItems::Sends(sends) => {
+                self.connection.send_chat_replies(sends.iter().map(|(id, _)| replied(*id)));
+            }
+            RouteItems::Receipts(id, _) => self.connection.send_input(replied(*id)),
+        }
     }
 }

@@ -27,7 +27,7 @@ use crate::{
     config::GatewayConfig,
     connection::{ConnectionTable, close_overdue_connections},
     gateway::Gateway,
-    limits::{CALLER_KEEP_ALIVE, DELIVER_WINDOW_BYTES, LAST_CHARGES_TIMEOUT, SHUTDOWN_TIMEOUT},
+    limits::SHUTDOWN_TIMEOUT,
     login::{LoginService, WebSocketPort, accept_quic, accept_tcp},
     metrics::GatewayMetrics,
     reachability,
@@ -43,6 +43,16 @@ use crate::{
     transport::{Listeners, require_loopback},
     user_limits::charging,
 };
+
+/// Interval and timeout of the HTTP/2 keepalive pings sent to gRPC clients.
+const CALLER_KEEP_ALIVE: Duration = Duration::from_secs(5);
+
+/// The HTTP/2 window of a Deliver stream. With a smaller window, a busy chat process drops pushes,
+/// and fetching their messages costs far more.
+const DELIVER_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
+
+/// How long a shutdown waits for the last charges.
+const LAST_CHARGES_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A running gateway process.
 pub struct GatewayServer {

@@ -17,7 +17,6 @@
 pub(crate) mod delivery_service;
 pub(crate) mod drain_service;
 pub(crate) mod drain_state;
-mod held_responses;
 pub(crate) mod home_redirects;
 pub(crate) mod lease;
 mod peer_gateway;

@@ -9,9 +9,7 @@
 //! ```
 //! Behind a proxy, a TCP connection starts with the header of the PROXY protocol.
 
-mod byte_counting_stream;
 mod delimited;
-mod device_stream;
 mod listeners;
 mod proxy_header;
 mod quic;
@@ -21,7 +19,6 @@ mod upgrade;
 mod websocket;
 
 pub(crate) use self::{
-    device_stream::DeviceStream,
     listeners::{Listener, ListenerProtocol, Listeners, require_loopback},
     proxy_header::read_proxy_header,
     socket::{DeviceSocket, SocketEvent},
@@ -29,9 +26,18 @@ pub(crate) use self::{
     upgrade::upgrade,
 };
 
-use std::io;
+use std::{
+    io,
+    pin::Pin,
+    task::{Context, Poll},
+};
 
+use quinn::{RecvStream, SendStream};
 use switchboard_api::{device::v1::error::Code, frame::FrameError, limits::DEVICE_FRAME_BYTES_MAX};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, Join, ReadBuf},
+    net::TcpStream,
+};
 use tokio_tungstenite::tungstenite::{Error as WebSocketError, error::CapacityError};
 
 /// Why a socket cannot be used any more.
@@ -72,5 +78,59 @@ impl From<WebSocketError> for SocketError {
             }
             other => Self::WebSocket(other.to_string()),
         }
+    }
+}
+
+/// One type for all transports, so that the login and the connection's task are compiled once. The
+/// larger streams are boxed, so that a TCP connection needs no memory for them.
+pub(crate) enum DeviceStream {
+    Tcp(TcpStream),
+    Tls(Box<TlsStream<TcpStream>>),
+    Quic(Box<Join<RecvStream, SendStream>>),
+    /// For tests with a paused clock, which would run ahead while a socket waits.
+    #[cfg(test)]
+    Memory(tokio::io::DuplexStream),
+}
+
+const _: () = assert!(size_of::<DeviceStream>() == size_of::<TcpStream>());
+
+/// Calls a method of the stream inside a pinned `DeviceStream`.
+macro_rules! call_inner {
+    ($stream:ident.$method:ident($($argument:expr),*)) => {
+        match $stream.get_mut() {
+            Self::Tcp(stream) => Pin::new(stream).$method($($argument),*),
+            Self::Tls(stream) => Pin::new(stream).$method($($argument),*),
+            Self::Quic(stream) => Pin::new(stream).$method($($argument),*),
+            #[cfg(test)]
+            Self::Memory(stream) => Pin::new(stream).$method($($argument),*),
+        }
+    };
+}
+
+impl AsyncRead for DeviceStream {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        call_inner!(self.poll_read(cx, buffer))
+    }
+}
+
+impl AsyncWrite for DeviceStream {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        call_inner!(self.poll_write(cx, bytes))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        call_inner!(self.poll_flush(cx))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        call_inner!(self.poll_shutdown(cx))
     }
 }

@@ -13,7 +13,6 @@
 
 mod account;
 pub(crate) mod charging;
-mod demand;
 mod fair_share;
 #[cfg(test)]
 mod tests;
@@ -24,28 +23,36 @@ use std::{
     time::{Duration, Instant},
 };
 
+use bytes::Bytes;
 use foldhash::{HashMap, quality::RandomState};
 use parking_lot::Mutex;
+use prost::Message as _;
 use switchboard_api::{
-    limits::{SENDS_PER_SECOND, SIGNALS_BURST, SIGNALS_PER_SECOND},
-    v1::charge_response,
+    device::v1::{file_request::Operation, key_request::Request},
+    limits::{BUDGETS, SENDS_PER_SECOND, SIGNALS_BURST, SIGNALS_PER_SECOND},
+    v1::{Budget, charge_request::Recipient, charge_response},
 };
 use switchboard_sdk::Lane;
 use tokio::sync::Notify;
 
-pub(crate) use self::demand::Demand;
 use self::{
     account::{BudgetPrices, UserAccount},
     fair_share::FairShare,
 };
 use crate::{
     config::{BudgetsConfig, GatewayConfig},
+    connection::ChargedFrame,
     limits::{
-        ACCOUNT_STRIPES, KEY_REQUESTS_PER_USER_MAX, KEY_REQUESTS_PER_USER_WHEN_BUSY,
-        LOG_WRITE_WORK, LOGIN_COUNTERS, LOGINS_UNCHECKED, WORK_PER_SECOND, WORK_STEP,
+        ACCOUNT_STRIPES, DEVICE_REMOVAL_CHANGES, KEY_REQUESTS_PER_USER_MAX,
+        KEY_REQUESTS_PER_USER_WHEN_BUSY, KEY_UPLOAD_BYTES_MIN, LOG_WRITE_WORK, LOGINS_UNCHECKED,
+        WORK_PER_SECOND, WORK_STEP,
     },
     rate_limiter::SendRate,
 };
+
+/// Number of login counters. Users whose hashes share a counter may get an account sooner, but
+/// their rate is not lowered.
+const LOGIN_COUNTERS: usize = 65_536;
 
 type AccountStripe = HashMap<Box<[u8]>, Box<UserAccount>>;
 
@@ -181,7 +188,9 @@ impl UserLimits {
         self.with_account(user, now, |account| {
             let has_room =
                 account.key_requests.iter().filter(|it| **it == lane).count() < max as usize;
-            account.key_requests.extend(has_room.then_some(lane));
+            if has_room {
+                account.key_requests.push(lane);
+            }
             has_room
         })
     }
@@ -217,5 +226,63 @@ impl UserLimits {
             self.urgent.lock().push(user.into());
             self.urgent_added.notify_one();
         }
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Demand {
+    /// The amount for each budget, indexed by [`Budget`].
+    amounts: [u64; BUDGETS],
+    recipient: Option<Recipient>,
+}
+
+impl Demand {
+    pub(crate) fn of_frame(frame: ChargedFrame<'_>) -> Self {
+        match frame {
+            ChargedFrame::Send(send) => {
+                let copies = 1 + usize::from(send.to_own_devices);
+                let demand = Self::with_recipient(&send.to_user, send.is_automatic);
+                demand
+                    .and(Budget::Messages, copies)
+                    .and(Budget::MessageBytes, copies * send.body.len())
+            }
+            ChargedFrame::Read(read) => {
+                Self::default().and(Budget::ReadReceipts, read.message_ids.len())
+            }
+        }
+    }
+
+    pub(crate) fn of_request(user: &[u8], request: &Request) -> Self {
+        let (budget, amount) = match request {
+            Request::Publish(it) => (Budget::KeyBytes, it.encoded_len().max(KEY_UPLOAD_BYTES_MIN)),
+            // Claims of the user's own keys are free: every message needs them, and they affect no
+            // other user.
+            Request::Claim(claim) if claim.user == user => return Self::default(),
+            Request::Claim(claim) => (Budget::KeyClaims, claim.devices.len()),
+            Request::Remove(_) => (Budget::AccountChanges, DEVICE_REMOVAL_CHANGES),
+            Request::ChangeAccess(change) => (Budget::AccountChanges, change.entries.len().max(1)),
+            Request::Report(_) => (Budget::Reports, 1),
+            Request::File(it) => match it.operation() {
+                Operation::Read | Operation::ReadIndex => return Self::default(),
+                Operation::Write if !it.is_backup => return Self::default(),
+                // These write records to the store.
+                _ => (Budget::AccountChanges, 1),
+            },
+            Request::Devices(_) | Request::GetAccess(_) => return Self::default(),
+        };
+        Self::default().and(budget, amount)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.amounts == [0; BUDGETS]
+    }
+
+    fn with_recipient(user: &Bytes, is_automatic: bool) -> Self {
+        Self { recipient: Some(Recipient { user: user.clone(), is_automatic }), ..Self::default() }
+    }
+
+    fn and(mut self, budget: Budget, amount: usize) -> Self {
+        self.amounts[budget as usize] = amount as u64;
+        self
     }
 }

@@ -46,9 +46,14 @@ fn to_native(options: Option<FileOptions>) -> native::FileOptions {
     let FileOptions { name, media_type, caption, details, thumbnail, width, height, as_file } =
         options.unwrap_or_default();
     let mut options = native::FileOptions::default();
-    (options.name, options.media_type, options.caption) = (name, media_type, caption);
-    (options.details, options.thumbnail) = (details.convert(), thumbnail.unwrap_or_default());
-    (options.width, options.height, options.as_file) = (width, height, as_file);
+    options.name = name;
+    options.media_type = media_type;
+    options.caption = caption;
+    options.details = details.convert();
+    options.thumbnail = thumbnail.unwrap_or_default();
+    options.width = width;
+    options.height = height;
+    options.as_file = as_file;
     options
 }
 

@@ -15,7 +15,7 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-use super::{error::ConnectError, trust::Trust};
+use super::{ConnectError, trust::Trust};
 
 /// A stream of any transport.
 pub(super) trait ByteStream:

@@ -24,8 +24,8 @@ use tokio_tungstenite::{
 };
 
 use super::{
+    ConnectError, ConnectionError,
     byte_stream::{AnyStream, MonitoredStream},
-    error::{ConnectError, ConnectionError},
     trust::SUBPROTOCOL,
 };
 use crate::limits::READ_CHUNK_BYTES;

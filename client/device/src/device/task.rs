@@ -19,9 +19,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::control::{
-    ConnectionMode, ModeChange, Offline, SharedDeviceState, TokenCallback, TokenFuture,
-};
+use super::{ConnectionMode, ModeChange, Offline, SharedDeviceState, TokenCallback, TokenFuture};
 use crate::{
     connection::{Connection, ConnectionError, GatewayAddress, Trust},
     limits::{FAREWELL_TIMEOUT, FRAMES_A_TURN_MAX, WRITE_BUFFER_BYTES_MAX},
@@ -118,7 +116,8 @@ impl DeviceTask {
                     self.connector.set_push_token(&mut self.shared.protocol.lock(), token);
                 }
                 passed = pass_event, if has_events => {
-                    (frames, is_running) = (0, passed.is_some() || !self.events.is_closed());
+                    frames = 0;
+                    is_running = passed.is_some() || !self.events.is_closed();
                 }
                 frame = wait_for(connection.map(|it| it.drive(can_read))) => {
                     frames += self.receive_frames(frame);
@@ -205,7 +204,9 @@ impl DeviceTask {
                 }
             }
             Command::Abort => {
-                (self.token_request, self.opening, self.connection) = (None, None, None)
+                self.token_request = None;
+                self.opening = None;
+                self.connection = None;
             }
         }
     }
@@ -240,8 +241,10 @@ impl DeviceTask {
 
     /// Adds the frames of the protocol to the write buffer, up to its limit.
     fn queue_frames(&mut self, now: Now) -> Result<(), ConnectionError> {
-        let connection = self.connection.as_mut().filter(|_| self.connector.is_online());
-        let Some(connection) = connection else { return Ok(()) };
+        let Some(connection) = &mut self.connection else { return Ok(()) };
+        if !self.connector.is_online() {
+            return Ok(());
+        }
         let mut protocol = self.shared.protocol.lock();
         while connection.queued_bytes() < WRITE_BUFFER_BYTES_MAX {
             let Some(frame) = protocol.next_frame(now.elapsed) else { break };

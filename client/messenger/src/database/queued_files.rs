@@ -51,7 +51,8 @@ impl Database {
         let sql = "SELECT id, description FROM queued_files ORDER BY rowid";
         let mut statement = self.connection.prepare_cached(sql)?;
         let rows = statement.query_map([], |row| {
-            let (id, encrypted): ([u8; 16], Vec<u8>) = (row.get(0)?, row.get(1)?);
+            let id: [u8; 16] = row.get(0)?;
+            let encrypted: Vec<u8> = row.get(1)?;
             let encoded = self.cipher.decrypt(&id, &encrypted);
             let description = encoded.and_then(|it| FileDescription::decode(&it[..]).ok());
             let failure = Some("its row in the database is damaged".to_owned());
@@ -93,7 +94,9 @@ impl Database {
         id: [u8; 16],
         failure: Option<String>,
     ) -> Result<(), DatabaseError> {
-        if let Some((_, description)) = self.queued_files()?.into_iter().find(|it| it.0 == id) {
+        if let Some((_, description)) =
+            self.queued_files()?.into_iter().find(|(queued_id, _)| *queued_id == id)
+        {
             let encoded = FileDescription { failure, ..description }.encode_to_vec();
             let sql = "UPDATE queued_files SET description = ? WHERE id = ?";
             self.connection.execute(sql, params![self.cipher.encrypt(&id, &encoded), id])?;

@@ -12,7 +12,7 @@ use switchboard_core::{
     store::{MessageRow, RecordRow, Rows},
 };
 
-use super::error::DatabaseError;
+use super::DatabaseError;
 
 /// The condition of the index `unfinished_messages`, which is part of the file format. SQLite uses
 /// the index only for a query that repeats the condition.

@@ -331,7 +331,8 @@ fn a_device_starts_without_reading_its_whole_history() {
     let path = dir.path().join("messages.db");
     let history = (0..count).map(|number: u128| {
         let mut message = message(0, "alice", &format!("user-{}", number % 5), "See you at eight.");
-        (message.key.message_id, message.state) = (number.to_be_bytes(), MessageState::Delivered);
+        message.key.message_id = number.to_be_bytes();
+        message.state = MessageState::Delivered;
         Change::AddMessage(message)
     });
     apply(&mut open(&path), &history.collect::<Vec<_>>());

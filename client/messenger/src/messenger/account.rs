@@ -1,6 +1,8 @@
 //! The calls about the account: keys, devices, blocks, reports and the backup. The calls about the
 //! backup wait for a connection, and continue if their future is dropped.
 
+use std::time::Duration;
+
 use futures::future::BoxFuture;
 use switchboard_core::{
     MessengerState, SafetyNumber,
@@ -11,10 +13,16 @@ use switchboard_device::new_message_id;
 use tokio::time::{Instant, sleep};
 
 use super::Messenger;
-use crate::{
-    error::{ConversationError, MessengerError},
-    limits::{LOOK_UP_CHECK_INTERVAL, LOOK_UP_TIMEOUT, RECOVERY_CHECK_INTERVAL},
-};
+use crate::error::{ConversationError, MessengerError};
+
+/// How long a call waits for the present keys of a user. Then it uses those that are known.
+const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How often that call checks for the answer.
+const LOOK_UP_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How often a call checks whether its backup or restore has ended.
+const RECOVERY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Messenger {
     /// Returns the safety number of this device's user and `user`. They compare it to make sure

@@ -24,9 +24,14 @@ use super::{
 use crate::{
     database::FileDescription,
     error::{ConversationError, MessengerError},
-    limits::{COPIED_FILE_BYTES_MAX, QUEUED_FILES_MAX},
     update::QueuedFile,
 };
+
+/// Files that wait on a device.
+const QUEUED_FILES_MAX: usize = 256;
+
+/// The largest queued file of which the database gets a copy. The copy passes through memory.
+const COPIED_FILE_BYTES_MAX: u64 = 32 << 20;
 
 /// What the handles of a messenger share with its [`FileSender`].
 #[derive(Debug, Default)]

@@ -5,7 +5,10 @@
 //! remembers for a while which devices got a push, and returns these devices when the gateway has
 //! ended.
 
-use std::collections::{HashMap, VecDeque};
+use std::{
+    collections::{HashMap, VecDeque},
+    time::Duration,
+};
 
 use switchboard_api::{
     silent_message::wakes_device,
@@ -18,8 +21,13 @@ use tokio::time::Instant;
 
 use crate::limits::{
     DELIVER_BYTES_MAX, DELIVER_PUSHES_MAX, DELIVER_REQUESTS_IN_FLIGHT_MAX, GATEWAY_BYTES_MAX,
-    GATEWAY_PUSHES_MAX, PUSHED_DEVICES_AGE_MAX, PUSHED_DEVICES_MAX,
+    GATEWAY_PUSHES_MAX, PUSHED_DEVICES_MAX,
 };
+
+/// How long a chat process remembers the devices for which a gateway has accepted pushes. If the
+/// gateway ends within this time, these devices are woken up. Older pushes need not be remembered,
+/// because a running gateway reports a dead connection within about a minute.
+const PUSHED_DEVICES_AGE_MAX: Duration = Duration::from_secs(120);
 
 /// Invariant: `bytes` is the size of the message bodies in `waiting`. The size and the number of
 /// the waiting pushes are within the limits.

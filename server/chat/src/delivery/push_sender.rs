@@ -1,9 +1,12 @@
 //! Sends pushes to one gateway over a long-lived `Deliver` stream, or hands them to a gateway in this
 //! process.
 
-use std::sync::{
-    Arc, OnceLock,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
 };
 
 use futures::StreamExt as _;
@@ -27,13 +30,19 @@ use super::{
     push::begin_span,
     push_queue::{PushQueue, device_to_wake_up},
 };
-use crate::{
-    limits::{
-        BACKOFF_BASE, BACKOFF_MAX, DELIVER_REQUESTS_IN_FLIGHT_MAX, GATEWAY_CONNECT_TIMEOUT,
-        GATEWAY_KEEP_ALIVE,
-    },
-    notifier::Notifier,
-};
+use crate::{limits::DELIVER_REQUESTS_IN_FLIGHT_MAX, notifier::Notifier};
+
+/// The timeout for connecting to a gateway.
+const GATEWAY_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The interval of pings on an idle connection to a gateway, and the timeout of a ping.
+const GATEWAY_KEEP_ALIVE: Duration = Duration::from_secs(5);
+
+/// The first pause before a failed stream to a gateway is opened again.
+const BACKOFF_BASE: Duration = Duration::from_millis(20);
+
+/// The longest pause before a failed stream to a gateway is opened again.
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// The pushes for one gateway incarnation, and the stream that they are sent over.
 pub(super) struct PushSender {

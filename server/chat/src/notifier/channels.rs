@@ -171,9 +171,8 @@ fn open_webhook(
     http: HttpSender,
 ) -> Result<Option<WebhookSender>, NotifierStartError> {
     // Validation ensures that `webhook_secret_file` is set whenever `webhook` is.
-    let (Some(url), Some(path)) = (&config.webhook, &config.webhook_secret_file) else {
-        return Ok(None);
-    };
+    let Some(url) = &config.webhook else { return Ok(None) };
+    let Some(path) = &config.webhook_secret_file else { return Ok(None) };
     build_webhook_sender("push", url, path, http).map(Some)
 }
 

@@ -108,10 +108,8 @@ impl std::fmt::Debug for EventWebhook {
 impl EventWebhook {
     /// Starts the task that sends events. Returns `None` if no webhook is configured.
     pub(crate) fn start(config: &ChatConfig) -> Result<Option<Arc<Self>>, NotifierStartError> {
-        let (Some(url), Some(path)) = (&config.events.webhook, &config.events.webhook_secret_file)
-        else {
-            return Ok(None);
-        };
+        let Some(url) = &config.events.webhook else { return Ok(None) };
+        let Some(path) = &config.events.webhook_secret_file else { return Ok(None) };
         describe_metrics();
         let shutdown = CancellationToken::new();
         let tasks = TaskTracker::new();

@@ -18,10 +18,15 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use crate::limits::{
-    REFUSAL_REASON_BYTES_MAX, REQUEST_PAUSE_MAX, REQUEST_WARNING_INTERVAL, RESPONSE_BYTES_MAX,
-    SERVER_RETRY_AFTER_MAX,
-};
+use crate::limits::{REFUSAL_REASON_BYTES_MAX, REQUEST_WARNING_INTERVAL, RESPONSE_BYTES_MAX};
+
+/// Cap on the delay that a `Retry-After` header can request. Microsoft's push service may ask
+/// clients to wait for up to a day.
+const SERVER_RETRY_AFTER_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// The longest pause between two attempts of a request. If a server asks for a longer pause, the
+/// request ends, and its wake-ups are scheduled again.
+const REQUEST_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// The result of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,7 +7,10 @@ use switchboard_sdk::Alarms;
 use tokio::time::Instant;
 
 use super::http_sender::RequestOutcome;
-use crate::limits::PUSH_SUCCESS_AGE_MAX;
+
+/// A failure that one bad push token can cause is an alarm only if no wake-up has succeeded on its
+/// channel for this long.
+const PUSH_SUCCESS_AGE_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Debug)]
 pub(super) struct PushAnswer {

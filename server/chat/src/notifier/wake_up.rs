@@ -1,7 +1,11 @@
 //! A wake-up for the webhook, APNs or FCM.
 
 use super::schedule::DueDevice;
-use crate::limits::{PUSH_TTL_DEFAULT_S, PUSH_TTL_MAX_S};
+use crate::limits::PUSH_TTL_DEFAULT_S;
+
+/// The longest TTL that all push services support, in seconds. Google has the lowest limit: 28
+/// days.
+const PUSH_TTL_MAX_S: u64 = 28 * 24 * 3600;
 
 /// A device that has to be woken up.
 #[derive(Debug, Clone, PartialEq, Eq)]

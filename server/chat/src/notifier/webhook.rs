@@ -1,9 +1,34 @@
 //! Sends batches of wake-ups to the operator's webhook, as signed HTTP requests.
+//!
+//! Each request is signed with HMAC-SHA256 over the timestamp and the body.
+//!
+//! ```text
+//! Switchboard-Timestamp: 1764362094                              Unix seconds of this attempt
+//! Switchboard-Signature: v1=5257a869…,v1=91ab3c…                 one for each secret in use
+//!                           └─ hex(HMAC-SHA256(secret, timestamp "." body))
+//! ```
+//! The receiver computes the same signature and compares both in constant time. It refuses a
+//! timestamp that differs from its clock by more than [`REPLAY_WINDOW_S`], so that a recorded
+//! request cannot be sent again later. Within that window, the receiver detects repeated requests
+//! by the `id` in the body.
+//!
+//! Two secrets can be in use at a time, so that the operator can rotate the secret without
+//! downtime.
+//!
+//! Each request also has the signatures of Standard Webhooks 1.0, so that a receiver can use an
+//! existing library for that standard:
+//!
+//! ```text
+//! webhook-signature: v1,K5oZfzN9… v1,hnO3f9T8…
+//!                       └─ base64(HMAC-SHA256(key, webhook-id "." webhook-timestamp "." body))
+//! ```
+//! The key is the text after `whsec_` in the secret, decoded from base64. If a secret does not have
+//! this prefix, some libraries decode the whole secret, and other libraries use its bytes as the
+//! key. So the header has a signature for each of these two keys.
 
-mod signature;
+use std::{fmt::Write as _, num::NonZeroU64};
 
-use std::num::NonZeroU64;
-
+use aws_lc_rs::hmac;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use hyper::{
@@ -14,8 +39,6 @@ use serde::Serialize;
 use switchboard_api::v1::DeviceRef;
 use uuid::Uuid;
 
-pub(super) use self::signature::WebhookSecrets;
-pub use self::signature::{REPLAY_WINDOW_S, SecretsError};
 use super::{
     http_sender::{HttpSender, RequestOutcome, unix_time_s},
     schedule::DueDevice,
@@ -106,6 +129,105 @@ pub(super) fn encode_wake_ups(id: &str, wake_ups: &[WakeUp]) -> Option<Bytes> {
     serde_json::to_vec(&WebhookBody { id, wake_ups }).ok().map(Bytes::from)
 }
 
+/// The maximum difference between the timestamp of a request and the clock of the receiver.
+pub const REPLAY_WINDOW_S: u64 = 300;
+
+/// The secrets of the webhook. A request has a signature for each secret, so the receiver needs to
+/// know only one secret.
+pub(crate) struct WebhookSecrets {
+    keys: Vec<hmac::Key>,
+    /// The keys for the signatures of Standard Webhooks.
+    standard_keys: Vec<hmac::Key>,
+}
+
+/// Why a file of secrets is not valid.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum SecretsError {
+    /// The file is empty.
+    #[error("has no secret: write one secret on each line")]
+    Empty,
+    /// A secret is too short.
+    #[error("has a secret that is too short: use at least {SECRET_BYTES_MIN} bytes")]
+    Short,
+    /// A secret starts with `whsec_`, but the rest is not a valid Standard Webhooks key.
+    #[error(
+        "has an invalid secret: `whsec_` must be followed by {STANDARD_KEY_BYTES_MIN} to \
+         {STANDARD_KEY_BYTES_MAX} bytes in base64"
+    )]
+    Standard,
+    /// There are too many secrets.
+    #[error("has more than {SECRETS_MAX} secrets: remove old ones")]
+    Many,
+}
+
+/// A shorter secret would be weaker than the digest.
+const SECRET_BYTES_MIN: usize = 32;
+const STANDARD_PREFIX: &str = "whsec_";
+const STANDARD_KEY_BYTES_MIN: usize = 24;
+const STANDARD_KEY_BYTES_MAX: usize = 64;
+/// The current secret, and the previous or the next secret.
+const SECRETS_MAX: usize = 2;
+
+impl WebhookSecrets {
+    /// Reads one secret from each line. Ignores empty lines and surrounding white space.
+    pub(crate) fn parse(text: &str) -> Result<Self, SecretsError> {
+        let lines: Vec<_> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+        if lines.is_empty() {
+            return Err(SecretsError::Empty);
+        }
+        if lines.len() > SECRETS_MAX {
+            return Err(SecretsError::Many);
+        }
+        if lines.iter().any(|line| line.len() < SECRET_BYTES_MIN) {
+            return Err(SecretsError::Short);
+        }
+        let key = |bytes: &[u8]| hmac::Key::new(hmac::HMAC_SHA256, bytes);
+        let mut standard_keys = Vec::new();
+        for line in &lines {
+            let encoded = line.strip_prefix(STANDARD_PREFIX);
+            let decoded = STANDARD.decode(encoded.unwrap_or(line)).ok();
+            let is_valid = |key: &Vec<u8>| {
+                (STANDARD_KEY_BYTES_MIN..=STANDARD_KEY_BYTES_MAX).contains(&key.len())
+            };
+            let decoded = decoded.filter(is_valid);
+            if encoded.is_none() {
+                standard_keys.push(key(line.as_bytes()));
+            } else if decoded.is_none() {
+                return Err(SecretsError::Standard);
+            }
+            standard_keys.extend(decoded.map(|decoded| key(&decoded)));
+        }
+        Ok(Self { keys: lines.iter().map(|line| key(line.as_bytes())).collect(), standard_keys })
+    }
+
+    /// Returns the header `webhook-signature`.
+    pub(crate) fn sign_standard(&self, id: &str, timestamp_s: u64, body: &[u8]) -> String {
+        let signed = [format!("{id}.{timestamp_s}.").as_bytes(), body].concat();
+        let signature = |key| format!("v1,{}", STANDARD.encode(hmac::sign(key, &signed)));
+        self.standard_keys.iter().map(signature).collect::<Vec<_>>().join(" ")
+    }
+
+    /// Returns the header `Switchboard-Signature`.
+    pub(crate) fn sign(&self, timestamp_s: u64, body: &[u8]) -> String {
+        let mut value = String::new();
+        for key in &self.keys {
+            let mut context = hmac::Context::with_key(key);
+            context.update(timestamp_s.to_string().as_bytes());
+            context.update(b".");
+            context.update(body);
+            if !value.is_empty() {
+                value.push(',');
+            }
+            value.push_str("v1=");
+            for byte in context.sign().as_ref() {
+                // Writing to a String cannot fail.
+                let _ = write!(value, "{byte:02x}");
+            }
+        }
+        value
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -130,5 +252,53 @@ mod tests {
             r#""expires_at_ms":9}]}"#,
         );
         assert_eq!(body, expected);
+    }
+
+    const SECRET: &str = "0123456789abcdef0123456789abcdef";
+
+    #[test]
+    fn the_signature_equals_that_of_openssl() {
+        let secrets = WebhookSecrets::parse(SECRET).unwrap();
+        // printf '1700000000.{"a":1}' | openssl dgst -sha256 -hmac 0123456789abcdef0123456789abcdef
+        let expected = "v1=f05f2539e3ae1c49aec5f8cfdad75ef6b06480b133973ffbb7ec9e18827af177";
+        assert_eq!(secrets.sign(1_700_000_000, br#"{"a":1}"#), expected);
+    }
+
+    #[test]
+    fn each_secret_signs_time_and_body() {
+        let text = format!("{SECRET}\n\n  {}  \n", SECRET.to_uppercase());
+        let secrets = WebhookSecrets::parse(&text).unwrap();
+        let signed = secrets.sign(1, b"body");
+        let (one, two) = signed.split_once(',').unwrap();
+        assert_eq!(one, WebhookSecrets::parse(SECRET).unwrap().sign(1, b"body"));
+        assert_ne!(one, two);
+        assert_ne!(signed, secrets.sign(2, b"body"));
+        assert_ne!(signed, secrets.sign(1, b"bodY"));
+    }
+
+    #[test]
+    fn a_library_of_standard_webhooks_verifies_the_signature() {
+        // The test vector from the Standard Webhooks libraries.
+        let secret = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
+        let id = "msg_p5jXN8AQM9LWM0D4loKWxJek";
+        let expected = "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=";
+        let sign = |secret: &str| {
+            let secrets = WebhookSecrets::parse(secret).unwrap();
+            secrets.sign_standard(id, 1_614_265_330, br#"{"test": 2432232314}"#)
+        };
+        assert_eq!(sign(secret), expected);
+        // Without the prefix there is a second signature, whose key is the text of the secret.
+        let both = sign(secret.strip_prefix("whsec_").unwrap());
+        assert!(both.split(' ').count() == 2 && both.split(' ').any(|one| one == expected));
+        assert_eq!(sign(&format!("{SECRET}{SECRET}_")).split(' ').count(), 1);
+    }
+
+    #[test]
+    fn invalid_files_are_refused() {
+        let parse = |text: &str| WebhookSecrets::parse(text).err();
+        assert_eq!(parse("\n \n"), Some(SecretsError::Empty));
+        assert_eq!(parse("short"), Some(SecretsError::Short));
+        assert_eq!(parse(&format!("whsec_{SECRET}_")), Some(SecretsError::Standard));
+        assert_eq!(parse(&format!("{SECRET}\n").repeat(3)), Some(SecretsError::Many));
     }
 }

@@ -17,7 +17,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::{route_stream, router::Router};
-use crate::limits::{STREAM_RESPONSES_MAX, STREAMS_MAX};
+
+/// Maximum number of responses queued for sending on one Route stream.
+const STREAM_RESPONSES_MAX: usize = 64;
+
+/// Maximum number of open Route streams. A gateway has about one for each cell.
+const STREAMS_MAX: usize = 4_096;
 
 /// Implements `ChatService`.
 pub(crate) struct ChatApi {

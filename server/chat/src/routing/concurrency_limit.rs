@@ -24,9 +24,14 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::limits::{
-    DISTANCE_MAX, DISTANCE_PERIOD, LIMIT_ADJUST_INTERVAL, STORE_ITEMS_INITIAL, STORE_ITEMS_MAX,
-    STORE_ITEMS_MIN, STREAM_WINDOW_MAX,
+    LIMIT_ADJUST_INTERVAL, STORE_ITEMS_INITIAL, STORE_ITEMS_MAX, STORE_ITEMS_MIN, STREAM_WINDOW_MAX,
 };
+
+/// Maximum part of a cell's latency that is attributed to its distance, and not to load.
+const DISTANCE_MAX: Duration = Duration::from_millis(400);
+
+/// The distance is the shortest round trip in the current and the previous period of this length.
+const DISTANCE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Items added to the limit per adjustment, while latency is 50 to 100 % of the target.
 const ADDITIVE_GROWTH: f64 = 32.0;

@@ -3,7 +3,7 @@
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
 use switchboard_api::v1::ItemStatus;
 
-use super::item_outcome::ItemOutcome;
+use super::ItemOutcome;
 
 /// Handles of the metrics, looked up once.
 pub(crate) struct RoutingMetrics {

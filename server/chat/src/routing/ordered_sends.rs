@@ -27,7 +27,7 @@ use switchboard_api::v1::{
     route_response::Result as SendAnswer,
 };
 
-use super::item_outcome::{ItemOutcome, is_retryable};
+use super::{ItemOutcome, is_retryable};
 use crate::limits::{CALL_BYTES_MAX, FAILED_KEYS_MAX, KEY_BATCH_BYTES_MAX, KEY_BATCH_ITEMS_MAX};
 
 /// Messages with the same key are stored in the order in which they were sent.

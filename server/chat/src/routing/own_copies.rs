@@ -11,10 +11,7 @@ use switchboard_api::{
     v1::{DeviceRef, enqueue_request, enqueue_response},
 };
 
-use super::{
-    item_outcome::{ItemOutcome, is_retryable},
-    ordered_sends::QueuedSend,
-};
+use super::{ItemOutcome, is_retryable, ordered_sends::QueuedSend};
 
 /// For each stored message with `to_own_devices` set, makes a copy for the sender's other devices.
 /// Returns the positions of these messages in the call, and the copies.

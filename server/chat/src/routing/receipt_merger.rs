@@ -23,7 +23,7 @@ use switchboard_api::{
     },
 };
 
-use super::item_outcome::{ItemOutcome, is_retryable};
+use super::{ItemOutcome, is_retryable};
 use crate::limits::RECEIPTS_BATCH_MAX;
 
 /// Receipts with the same key are merged.
@@ -104,7 +104,8 @@ impl ReceiptMerger {
 
     /// Adds the receipts of a valid request.
     pub(super) fn accept(&mut self, receipts: &route_request::Receipts) {
-        let (Some(by), Some(to)) = (&receipts.by, &receipts.to) else { return };
+        let Some(by) = &receipts.by else { return };
+        let Some(to) = &receipts.to else { return };
         let number = self.next_request;
         self.next_request += 1;
         let missing = receipts.message_ids.len();
@@ -128,7 +129,8 @@ impl ReceiptMerger {
         match pending {
             Some(pending) => {
                 if state > pending.state {
-                    (pending.state, pending.at_ms) = (state, at_ms);
+                    pending.state = state;
+                    pending.at_ms = at_ms;
                 }
                 pending.requests.push(request);
             }

@@ -8,7 +8,7 @@
 //! of the store arrive over a channel. The task of the store client queues the pushes, in the order
 //! of the store's answers, and before the gateway gets its answer.
 
-use std::{pin::pin, sync::Arc};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use futures::StreamExt as _;
 use switchboard_api::{
@@ -21,7 +21,7 @@ use switchboard_api::{
     validate::{self, ValidationError},
 };
 use switchboard_sdk::Lane;
-use switchboard_transport::{IncomingMessages, Responder};
+use switchboard_transport::{Backoff, IncomingMessages, Responder};
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep_until},
@@ -30,16 +30,21 @@ use tonic::Status;
 use tracing::debug;
 
 use super::{
-    item_outcome::{ItemOutcome, is_retryable},
+    ItemOutcome, is_retryable,
     ordered_sends::{OrderedSends, QueuedSend, SendActions},
     receipt_merger::{MergedReceipt, ReceiptMerger},
-    retry_after::{RetryAfter, SPREAD_MAX},
     router::Router,
 };
 use crate::{
     delivery::StoredItem,
     limits::{STORE_ITEMS_INITIAL, STORE_ITEMS_MAX, STREAM_BYTES_MAX, STREAM_ITEMS_MAX},
 };
+
+/// The initial `retry_after` in answers to a gateway. It grows while failures continue.
+const RETRY_AFTER_BASE: Duration = Duration::from_millis(30);
+
+/// The longest `retry_after` in answers to a gateway.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(2);
 
 /// A call with the outcomes of its items.
 enum AnsweredCall {
@@ -351,5 +356,88 @@ impl RouteStream {
             ..Default::default()
         };
         responses.send(response).await
+    }
+}
+
+/// For each failed item, the wait is multiplied by a random factor from 1 to this value, so that
+/// the items are not all sent again at the same time.
+pub(super) const SPREAD_MAX: u32 = 2;
+
+/// Computes how long a gateway has to wait before it repeats the failed items of one Route stream.
+///
+/// The wait grows with the duration of a failure, not with the number of failed items. After a
+/// leader change, all items in flight fail within milliseconds. If each failure doubled the wait,
+/// the last senders would wait for seconds.
+#[derive(Debug)]
+pub(super) struct RetryAfter {
+    backoff: Backoff,
+    /// The current delay, and when it expires. Until then, every failed item gets this same delay.
+    /// The delay expires once the gateway has had time to retry the first item that got it.
+    current: Option<(Duration, Instant)>,
+}
+
+impl RetryAfter {
+    pub(super) fn new() -> Self {
+        Self { backoff: Backoff::new(RETRY_AFTER_BASE, RETRY_AFTER_MAX), current: None }
+    }
+
+    /// Returns the retry delay for an item that fails at `now`.
+    pub(super) fn wait(&mut self, now: Instant) -> Duration {
+        if let Some((wait, until)) = self.current
+            && now < until
+        {
+            return wait;
+        }
+        let wait = self.backoff.next();
+        self.current = Some((wait, now + wait * SPREAD_MAX));
+        wait
+    }
+
+    /// Starts over with the shortest wait, after the store has accepted an item.
+    pub(super) fn reset(&mut self) {
+        self.backoff.reset();
+        self.current = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shard_that_pauses_for_a_move_delays_no_item_for_a_second() {
+        // The shortest waits grow fastest. The last failure then gets the longest wait of its step.
+        let mut backoff = Backoff::new(RETRY_AFTER_BASE, RETRY_AFTER_MAX);
+        let pause = Duration::from_millis(400);
+        let mut elapsed = Duration::ZERO;
+        let mut longest = Duration::ZERO;
+        while elapsed <= pause {
+            longest = backoff.next_with_jitter(1.0) * SPREAD_MAX;
+            elapsed += longest / 2;
+        }
+        assert!(pause + longest < Duration::from_secs(1), "{longest:?}");
+    }
+
+    #[test]
+    fn many_failures_at_once_do_not_make_the_wait_longer() {
+        let mut retry_after = RetryAfter::new();
+        let now = Instant::now();
+        for _ in 0..1_000 {
+            assert!(retry_after.wait(now) <= RETRY_AFTER_BASE);
+        }
+    }
+
+    #[test]
+    fn the_wait_grows_up_to_a_bound_while_failures_continue() {
+        let mut retry_after = RetryAfter::new();
+        let mut now = Instant::now();
+        let mut last = Duration::ZERO;
+        for _ in 0..20 {
+            last = retry_after.wait(now);
+            now += last * SPREAD_MAX;
+        }
+        assert!(last >= RETRY_AFTER_MAX / 2 && last <= RETRY_AFTER_MAX, "{last:?}");
+        retry_after.reset();
+        assert!(retry_after.wait(now) <= RETRY_AFTER_BASE);
     }
 }

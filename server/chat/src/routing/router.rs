@@ -16,8 +16,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::{
+    ItemOutcome,
     concurrency_limit::ConcurrencyLimit,
-    item_outcome::ItemOutcome,
     metrics::RoutingMetrics,
     ordered_sends::QueuedSend,
     own_copies::{make_own_copies, merge_copy_results},

@@ -86,9 +86,10 @@ impl AttachmentsConfig {
         let together = "and `attachments.s3_url` must be set together";
         faults.check(self.s3_bucket.is_empty() != has_url, "attachments.s3_bucket", together);
         for (key, is_set) in has_key {
-            match has_file || has_identity {
-                true => faults.check(!is_set, key, "must not be set beside other credentials"),
-                false => faults.check(is_set == has_url, key, together),
+            if has_file || has_identity {
+                faults.check(!is_set, key, "must not be set beside other credentials");
+            } else {
+                faults.check(is_set == has_url, key, together);
             }
         }
         let message = "needs `attachments.s3_url`, and no other credentials";

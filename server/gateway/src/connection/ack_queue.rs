@@ -48,12 +48,16 @@ impl SeqSet {
     }
 
     fn insert_all(&mut self, other: &Self) {
-        other.0.iter().for_each(|seq| self.insert(*seq));
+        for seq in other.iter() {
+            self.insert(*seq);
+        }
     }
 
     /// Returns false if the set did not have `seq`.
     fn remove(&mut self, seq: u64) -> bool {
-        self.0.binary_search(&seq).map(|index| self.0.remove(index)).is_ok()
+        let Ok(index) = self.0.binary_search(&seq) else { return false };
+        self.0.remove(index);
+        true
     }
 
     fn take_lowest(&mut self, count: usize) -> Self {
@@ -140,8 +144,11 @@ impl AckQueue {
     /// Adds a message that the device acknowledged. Returns true if it needs a receipt before it is
     /// removed.
     pub(crate) fn push(&mut self, message: &DeliveredMessage) -> bool {
-        self.has_large_message &= !self.is_empty();
-        self.has_large_message |= message.body_len > ACK_WAITING_BODY_BYTES_MAX;
+        if message.body_len > ACK_WAITING_BODY_BYTES_MAX {
+            self.has_large_message = true;
+        } else if self.is_empty() {
+            self.has_large_message = false;
+        }
         let needs_receipt = message.kind != Kind::Receipt
             && !message.is_unreadable
             && !message.is_own_copy(self.device.user());
@@ -173,7 +180,10 @@ impl AckQueue {
             !delay.is_zero() && self.ready.len() < ACK_BATCH_MESSAGES && !self.has_large_message;
         // The store may be delaying the ack in flight. An urgent ack includes its seqs, and does
         // not wait for its answer.
-        if let Some((_, seqs)) = self.in_flight.take_if(|_| self.may_last_ack_wait && !may_wait) {
+        if self.may_last_ack_wait
+            && !may_wait
+            && let Some((_, seqs)) = self.in_flight.take()
+        {
             self.ready.insert_all(&seqs);
         }
         if self.in_flight.is_some()
@@ -224,7 +234,10 @@ impl AckQueue {
 
     /// The time at which the next ack is due.
     pub(crate) fn wake_at(&self) -> Option<Instant> {
-        self.retry_at.or(self.due_at).filter(|_| self.in_flight.is_none() && !self.ready.is_empty())
+        if self.in_flight.is_some() || self.ready.is_empty() {
+            return None;
+        }
+        self.retry_at.or(self.due_at)
     }
 }
 

@@ -14,7 +14,6 @@
 mod cell_tests;
 mod device_frames;
 mod outbound;
-mod receipts;
 
 use std::time::{Duration, Instant};
 
@@ -42,9 +41,12 @@ use super::{
     receipt_queue::ReceiptBatch,
     send_queue::{SendBatch, SendReplies, SendReply},
 };
-use crate::limits::FENCED_WAIT;
 
 pub(crate) use self::device_frames::ChargedFrame;
+
+/// After its session was replaced, a connection stays open this long to get the replacement notice
+/// from the device's new gateway.
+const FENCED_WAIT: Duration = Duration::from_secs(1);
 
 /// What a conversation reacts to, besides the frames of its device. Pushes and direct receipts are
 /// large, so they are borrowed from the connection's inbox.
@@ -96,7 +98,7 @@ pub(crate) enum ConversationAction {
     Close(CloseReason),
 }
 
-/// Takes the actions of a conversation as they arise, so that they pass through no list.
+/// Receives the actions of a conversation one by one, so that they need not be collected first.
 pub(crate) trait ActionSink {
     fn push(&mut self, action: ConversationAction);
 
@@ -304,7 +306,7 @@ impl DeviceConversation {
             self.acks.wake_at(),
             self.fenced_close_at,
         ];
-        let serving = self.delivery.wake_at().filter(|_| !self.is_closed);
+        let serving = if self.is_closed { None } else { self.delivery.wake_at() };
         acknowledging.into_iter().flatten().chain(serving).min()
     }
 
@@ -347,7 +349,8 @@ impl DeviceConversation {
         }
         let device = self.acks.device();
         let own_sender = message.from.as_ref().filter(|from| from.user == device.user());
-        let original_id = own_sender.and_then(|_| own_copy::original(&message.message_id));
+        let original_id =
+            if own_sender.is_some() { own_copy::original(&message.message_id) } else { None };
         let Some(original_id) = original_id else {
             return actions.write_plain(PlainFrame::Deliver { message, own_copy: false });
         };

@@ -1,6 +1,6 @@
 //! Lets the events of a frequent sender share one turn while the store is congested.
 //!
-//! A turn costs a write to the socket, and brings a read. Under overload, sends wait for the store
+//! Each turn costs a read and a write of the socket. Under overload, sends wait for the store
 //! anyway. If their results wait too, fewer turns carry more frames, and the queues get shorter.
 
 use std::time::{Duration, Instant};
@@ -33,17 +33,18 @@ impl Deferral {
         (self.events != DeferredEvents::None).then(|| now + self.duration)
     }
 
-    /// `delay` is how long sends take at the moment.
+    /// Chooses the deferral for a Route stream whose sends take `delay` at the moment.
     pub(crate) fn for_route_delay(delay: Duration) -> Self {
         let excess = delay.saturating_sub(CONGESTED_DELAY_MIN);
-        let (events, duration) = if excess.is_zero() {
-            return Self::default();
+        if excess.is_zero() {
+            Self::default()
         } else if delay < DEFERRED_PUSHES_DELAY_MIN {
-            (DeferredEvents::Confirmations, DEFERRED_PUSHES_DELAY_MIN.min(excess * DEFERRAL_FACTOR))
+            let duration = DEFERRED_PUSHES_DELAY_MIN.min(excess * DEFERRAL_FACTOR);
+            Self { events: DeferredEvents::Confirmations, duration }
         } else {
-            (DeferredEvents::Pushes, DEFERRAL_MAX.min(delay * 3 / 4))
-        };
-        Self { events, duration }
+            let duration = DEFERRAL_MAX.min(delay * 3 / 4);
+            Self { events: DeferredEvents::Pushes, duration }
+        }
     }
 }
 

@@ -20,24 +20,27 @@
 //! - While `known_tail > delivered_up_to`, a fetch is in flight or starts as soon as the window and
 //!   the queues have capacity.
 
-mod early_acks;
 #[cfg(test)]
 mod model_tests;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::VecDeque, time::Instant};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    time::Instant,
+};
 
 use smallvec::SmallVec;
-use switchboard_api::silent_message::is_silent;
-use switchboard_api::v1::{ConnectionRef, Message, message::Kind};
+use switchboard_api::{
+    silent_message::is_silent,
+    v1::{ConnectionRef, Message, message::Kind},
+};
 
-use self::early_acks::EarlyAcks;
 use super::mailbox::{ClaimedSession, DeliveredMessage, FetchedPage, PageRequest};
 use crate::{
     limits::{
-        PAGE_BYTES_MAX, PAGE_MESSAGES_MAX, RESEND_MAX, RESEND_MIN, RETRY_MAX, RETRY_MIN,
-        WRITE_QUEUE_BYTES_MAX,
+        EARLY_ACK_SEQS_MAX, PAGE_BYTES_MAX, PAGE_MESSAGES_MAX, RESEND_MAX, RESEND_MIN, RETRY_MAX,
+        RETRY_MIN, WRITE_QUEUE_BYTES_MAX,
     },
     seeded_backoff::SeededBackoff,
 };
@@ -248,9 +251,11 @@ impl Delivery {
     /// Marks a message that the device cannot show. Returns false unless the message is written and
     /// not acknowledged.
     pub(crate) fn mark_unreadable(&mut self, seq: u64) -> bool {
-        let index = self.unacked.binary_search_by_key(&seq, |message| message.seq).ok();
-        let message = index.and_then(|index| self.unacked.get_mut(index));
-        message.map(|message| message.is_unreadable = true).is_some()
+        let Ok(index) = self.unacked.binary_search_by_key(&seq, |message| message.seq) else {
+            return false;
+        };
+        self.unacked[index].is_unreadable = true;
+        true
     }
 
     /// Handles an acknowledgement from the device.
@@ -431,5 +436,40 @@ impl Delivery {
         } else if self.resend_at.is_none() {
             self.resend_at = Some(now + self.resend_backoff.next(RESEND_MIN / 2));
         }
+    }
+}
+
+/// Acknowledgements for messages that this connection has not delivered yet. The device received
+/// these messages on an earlier connection.
+#[derive(Debug, Default)]
+struct EarlyAcks {
+    up_to_seq: u64,
+    seqs: BTreeSet<u64>,
+}
+
+impl EarlyAcks {
+    /// Remembers the acknowledged seqs above `delivered_up_to`. If there are too many, the highest
+    /// seqs are dropped: the device acknowledges their messages again when they are delivered.
+    fn add(&mut self, up_to_seq: u64, seqs: &[u64], delivered_up_to: u64) {
+        self.up_to_seq = self.up_to_seq.max(up_to_seq);
+        if !self.seqs.is_empty() {
+            self.seqs = self.seqs.split_off(&delivered_up_to.saturating_add(1).max(self.up_to_seq));
+        }
+        self.seqs.extend(seqs.iter().filter(|seq| **seq > delivered_up_to));
+        while self.seqs.len() > EARLY_ACK_SEQS_MAX {
+            self.seqs.pop_last();
+        }
+    }
+
+    /// Whether every remembered seq is at or below `delivered_up_to`.
+    fn are_all_delivered(&self, delivered_up_to: u64) -> bool {
+        self.up_to_seq <= delivered_up_to
+            && self.seqs.last().is_none_or(|last| *last <= delivered_up_to)
+    }
+
+    /// Whether the device has acknowledged `seq`. Forgets `seq` if it was acknowledged
+    /// individually.
+    fn take(&mut self, seq: u64) -> bool {
+        self.seqs.remove(&seq) || seq <= self.up_to_seq
     }
 }

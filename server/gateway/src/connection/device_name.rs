@@ -7,7 +7,8 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use switchboard_api::v1::DeviceRef;
 
-use crate::limits::USER_INLINE_BYTES_MAX;
+/// A user's name of up to this length needs no allocation. A UUID in text has 36 bytes.
+const USER_INLINE_BYTES_MAX: usize = 40;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct DeviceName {

@@ -25,8 +25,13 @@ use switchboard_api::{
 use super::{device_name::DeviceName, mailbox::DeliveredMessage};
 use crate::limits::{
     ACK_WAITING_BODY_BYTES_MAX, DIRECT_RECEIPT_TIMEOUT, DIRECT_RECEIPTS_PER_SENDER_MAX,
-    DIRECT_RECEIPTS_RECEIVED_MAX, DIRECT_RECEIPTS_SENT_MAX,
 };
+
+/// Maximum number of unanswered direct receipts that a connection has sent.
+const DIRECT_RECEIPTS_SENT_MAX: usize = 64;
+
+/// Maximum number of direct receipts that a device has not acknowledged.
+const DIRECT_RECEIPTS_RECEIVED_MAX: usize = 128;
 
 /// The content of a `Receipt` frame, without its seq.
 #[derive(Debug, Clone, PartialEq)]

@@ -27,9 +27,11 @@ use super::{
 };
 use crate::{
     limits::DEFERRED_EVENTS_MAX,
-    limits::SIGNALS_PER_CONNECTION_MAX,
     tokens::{TokenGrant, TokenRefusal},
 };
+
+/// Maximum number of signals queued for a connection's task.
+const SIGNALS_PER_CONNECTION_MAX: usize = 64;
 
 /// A time in milliseconds since the connection table was created, in 32 bits. The number wraps
 /// around after seven weeks, so two times can be compared only if they are less than 24 days apart.
@@ -64,9 +66,10 @@ pub(crate) enum PushOutcome {
 #[derive(Debug)]
 #[repr(C)]
 pub(crate) struct ConnectionHandle {
-    /// Many tasks add events and one takes them; each holds the lock for a few instructions.
+    /// Many tasks add events, and the connection's task takes them. Each holds the lock only for a
+    /// few instructions.
     inbox: Mutex<Inbox>,
-    /// A [`DeferredEvents`]. The lock of `inbox` orders it with the events.
+    /// The [`DeferredEvents`] as a number. The lock of `inbox` orders its changes with the events.
     deferred: AtomicU8,
     is_busy: AtomicBool,
     accepts_direct_receipts: AtomicBool,
@@ -227,9 +230,9 @@ impl ConnectionHandle {
         let mut inbox = self.inbox.lock();
         let pending = inbox.pending.get_or_insert_with(PendingEvents::take_spare);
         let result = change(pending);
-        let is_deferred = kind
-            .is_some_and(|kind| kind as u8 <= self.deferred.load(Ordering::Relaxed))
-            && pending.count_events() < DEFERRED_EVENTS_MAX;
+        let is_kind_deferred =
+            kind.is_some_and(|kind| kind as u8 <= self.deferred.load(Ordering::Relaxed));
+        let is_deferred = is_kind_deferred && pending.count_events() < DEFERRED_EVENTS_MAX;
         let task = if is_deferred { None } else { inbox.task.take() };
         drop(inbox);
         if let Some(task) = task {
@@ -329,9 +332,11 @@ impl ConnectionHandle {
     /// Queues a signal. Returns false if too many signals are queued.
     pub(crate) fn queue_signal(&self, signal: Signal) -> bool {
         self.notify(|pending| {
-            let has_room = pending.signals.len() < SIGNALS_PER_CONNECTION_MAX;
-            pending.signals.extend(has_room.then_some(signal));
-            has_room
+            if pending.signals.len() >= SIGNALS_PER_CONNECTION_MAX {
+                return false;
+            }
+            pending.signals.push(signal);
+            true
         })
     }
 
@@ -360,12 +365,18 @@ impl ConnectionHandle {
         self.inbox.lock().pending.is_some()
     }
 
-    /// What [`Self::defer`] has set, unless an event has woken the task since.
+    /// Returns the events that [`Self::defer`] has named, or [`DeferredEvents::None`] if an event
+    /// has woken the task since.
     pub(crate) fn deferred_events(&self) -> DeferredEvents {
         let is_asleep = self.inbox.lock().task.is_some();
         let level = self.deferred.load(Ordering::Relaxed);
-        let mut levels = [DeferredEvents::Confirmations, DeferredEvents::Pushes].into_iter();
-        levels.find(|it| is_asleep && *it as u8 == level).unwrap_or_default()
+        if is_asleep && level == DeferredEvents::Confirmations as u8 {
+            DeferredEvents::Confirmations
+        } else if is_asleep && level == DeferredEvents::Pushes as u8 {
+            DeferredEvents::Pushes
+        } else {
+            DeferredEvents::None
+        }
     }
 
     /// Sets which events do not wake the task. Call it before [`Self::take_due_events`], which then takes
@@ -383,11 +394,17 @@ impl ConnectionHandle {
         task: &Waker,
     ) -> (Option<Box<PendingEvents>>, Option<Instant>) {
         let mut inbox = self.inbox.lock();
-        inbox.task.get_or_insert_with(|| task.clone()).clone_from(task);
+        match &mut inbox.task {
+            Some(known) => known.clone_from(task),
+            None => inbox.task = Some(task.clone()),
+        }
         let mut due = inbox.pending.take();
-        inbox.pending =
-            due.as_mut().and_then(|it| it.split_off_early_pushes(self.delivered_up_to(), now));
-        (due, inbox.pending.as_ref().and_then(|early| early.early_pushes_due_at))
+        if let Some(due) = &mut due {
+            inbox.pending = due.split_off_early_pushes(self.delivered_up_to(), now);
+        }
+        let early_pushes_due_at =
+            inbox.pending.as_ref().and_then(|early| early.early_pushes_due_at);
+        (due, early_pushes_due_at)
     }
 
     #[cfg(test)]

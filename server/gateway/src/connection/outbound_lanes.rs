@@ -89,11 +89,10 @@ impl OutboundLanes {
         if lane == Lane::HOME {
             return &mut self.home;
         }
-        let index = self.others.iter().position(|it| it.lane == lane).unwrap_or_else(|| {
-            self.others.push(OutboundLane::new(lane, self.seed));
-            self.others.len() - 1
-        });
-        &mut self.others[index]
+        match self.others.iter().position(|it| it.lane == lane) {
+            Some(index) => &mut self.others[index],
+            None => self.others.push_mut(OutboundLane::new(lane, self.seed)),
+        }
     }
 
     fn lane_of(&self, to: &[u8], copy_to: Option<&[u8]>) -> Lane {
@@ -122,7 +121,7 @@ impl OutboundLanes {
         replies: &mut SendReplies,
     ) {
         let earlier =
-            self.cells.as_ref().and_then(|_| self.iter().find(|it| it.sends.orders(&send)));
+            if self.cells.is_some() { self.iter().find(|it| it.sends.orders(&send)) } else { None };
         let lane = match earlier {
             Some(earlier) => earlier.lane,
             None => self.lane_of(&send.to_user, send.to_own_devices.then_some(sender)),
@@ -152,7 +151,7 @@ impl OutboundLanes {
 
     pub(super) fn wake_at(&self, is_closed: bool) -> Option<Instant> {
         let due_at = |lane: &OutboundLane| {
-            let send_at = lane.sends.wake_at().filter(|_| !is_closed);
+            let send_at = if is_closed { None } else { lane.sends.wake_at() };
             send_at.into_iter().chain(lane.receipts.wake_at()).min()
         };
         self.iter().filter_map(|lane| lane.check_at.or_else(|| due_at(lane))).min()

@@ -22,9 +22,18 @@ use super::{
     direct_receipts::{AnswerAddress, DirectReceipt},
 };
 use crate::{
-    limits::{EARLY_PUSH_WAIT_MAX, PUSHES_QUEUED_MAX, SPARE_INBOX_BYTES_MAX, SPARE_INBOXES_MAX},
+    limits::PUSHES_QUEUED_MAX,
     tokens::{TokenGrant, TokenRefusal},
 };
+
+/// Maximum number of empty inboxes of connections that a thread keeps for reuse.
+const SPARE_INBOXES_MAX: usize = 64;
+
+/// An inbox is reused only if its lists take at most this much memory.
+const SPARE_INBOX_BYTES_MAX: usize = 16 * 1024;
+
+/// How long a push that has overtaken its predecessor waits for it, before both are fetched.
+const EARLY_PUSH_WAIT_MAX: Duration = Duration::from_millis(100);
 
 thread_local! {
     /// Empty inboxes whose lists have grown already. The last one is most likely in the cache.
@@ -32,7 +41,8 @@ thread_local! {
         const { RefCell::new(VecDeque::new()) };
 }
 
-/// Pushes and direct receipts have lists of their own, so that the other events stay small.
+/// The inbox of a connection. Pushes and direct receipts have lists of their own, so that the other
+/// events stay small.
 #[derive(Debug, Default)]
 pub(crate) struct PendingEvents {
     pub(super) pushes: Vec<QueuedPush>,
@@ -103,7 +113,7 @@ impl PendingEvents {
         self.pushes.len() + self.direct_receipts.len() + self.events.len()
     }
 
-    /// Pushes and direct receipts share one limit.
+    /// True if the pushes and direct receipts together have reached their limit.
     pub(super) fn is_full(&self) -> bool {
         self.pushes.len() + self.direct_receipts.len() >= PUSHES_QUEUED_MAX
     }
@@ -130,8 +140,10 @@ impl PendingEvents {
         // If an earlier push is ready, the previous gap has closed. The new gap gets a new
         // deadline.
         let is_same_gap = first_early == 0;
-        let due_at = self.early_pushes_due_at.filter(|_| is_same_gap);
-        let due_at = due_at.unwrap_or(now + EARLY_PUSH_WAIT_MAX);
+        let due_at = match self.early_pushes_due_at {
+            Some(due_at) if is_same_gap => due_at,
+            _ => now + EARLY_PUSH_WAIT_MAX,
+        };
         if due_at <= now {
             return None;
         }

@@ -26,7 +26,8 @@ pub(crate) enum ReceiptPurpose {
 /// Receipts from this device to one other device, or to all devices of a user (device 0).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ReceiptBatch {
-    pub(crate) to: (bytes::Bytes, u32),
+    pub(crate) to_user: bytes::Bytes,
+    pub(crate) to_device: u32,
     pub(crate) state: State,
     pub(crate) message_ids: Vec<[u8; 16]>,
     pub(crate) at_ms: u64,
@@ -41,7 +42,7 @@ impl ReceiptBatch {
         at_ms: u64,
         purpose: ReceiptPurpose,
     ) -> Self {
-        Self { to: (to.user.clone(), to.device), state, message_ids, at_ms, purpose }
+        Self { to_user: to.user.clone(), to_device: to.device, state, message_ids, at_ms, purpose }
     }
 }
 
@@ -85,7 +86,9 @@ impl ReceiptQueue {
     }
 
     pub(crate) fn push(&mut self, batch: ReceiptBatch) {
-        self.read_batches += usize::from(batch.purpose == ReceiptPurpose::ConfirmRead);
+        if batch.purpose == ReceiptPurpose::ConfirmRead {
+            self.read_batches += 1;
+        }
         self.unsent.push(batch);
     }
 
@@ -96,7 +99,8 @@ impl ReceiptQueue {
         // This search is short: the delivery window bounds the batches with the same `at_ms`.
         for batch in self.unsent.iter_mut().rev().take_while(|batch| batch.at_ms == at_ms) {
             if let ReceiptPurpose::AckMailbox(seqs) = &mut batch.purpose
-                && (&batch.to.0[..], batch.to.1) == (from.user(), from.device)
+                && batch.to_user[..] == *from.user()
+                && batch.to_device == from.device
                 && seqs.len() < RECEIPT_IDS_MAX
             {
                 seqs.push(seq);
@@ -141,9 +145,14 @@ impl ReceiptQueue {
         now: Instant,
     ) -> Option<(u64, ReceiptBatch)> {
         let due = self.retries.iter().position(|(at, _)| *at <= now);
-        let retry = due.map(|index| self.retries.swap_remove(index).1);
-        let has_room = self.in_flight.len() + self.retries.len() < self.sent_max;
-        let batch = retry.or_else(|| self.unsent.pop_if(|_| has_room))?;
+        let batch = if let Some(index) = due {
+            let (_, batch) = self.retries.swap_remove(index);
+            batch
+        } else if self.in_flight.len() + self.retries.len() < self.sent_max {
+            self.unsent.pop()?
+        } else {
+            return None;
+        };
         *last_request_id += 1;
         self.in_flight.insert(*last_request_id, batch.clone());
         Some((*last_request_id, batch))

@@ -20,7 +20,6 @@
 
 #[cfg(test)]
 mod model_tests;
-mod overload;
 mod refused_sends;
 #[cfg(test)]
 mod tests;
@@ -39,15 +38,18 @@ use switchboard_api::{
     v1::ItemStatus,
 };
 
-use self::{overload::OverloadControl, refused_sends::RefusedSends};
+use self::refused_sends::RefusedSends;
 use super::chat_reply::{ChatReply, ReplyOutcome};
 use crate::{
     limits::{
-        CUT_OFF_RETRY_AFTER, RETRY_MAX, RETRY_MIN, SEND_BYTES_PENDING_MAX, SEND_RETRY_TIMEOUT,
-        SENDS_PENDING_MAX,
+        CUT_OFF_RETRY_AFTER, RETRY_MAX, RETRY_MIN, SEND_BYTES_PENDING_MAX, SEND_RETRY_AFTER,
+        SEND_RETRY_AFTER_MAX, SEND_RETRY_TIMEOUT, SENDS_PENDING_MAX,
     },
     seeded_backoff::SeededBackoff,
 };
+
+/// An overload has ended for a connection when it may have this many sends in flight again.
+const OVERLOAD_END_SENDS: usize = 16;
 
 /// The answer to a device's send.
 #[derive(Debug, Clone, PartialEq)]
@@ -68,7 +70,8 @@ pub(crate) type SendReplies = SmallVec<[SendReply; 1]>;
 /// request: if one of them fails, the later ones must fail too.
 pub(crate) type SendBatch = Vec<(u64, Arc<Send>)>;
 
-/// A hash of a recipient's name. Recipients with the same hash only share their order.
+/// A hash of a recipient's name. If two recipients collide, their sends share one order, which
+/// does no harm.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct RecipientHash(u64);
 
@@ -318,7 +321,7 @@ impl SendQueue {
     pub(crate) fn wake_at(&self) -> Option<Instant> {
         if self.are_all_in_flight() {
             // Once the ids of stored sends are forgotten, the connection can be compacted.
-            return self.refused.stored_expire_at().filter(|_| self.pending.is_empty());
+            return if self.pending.is_empty() { self.refused.stored_expire_at() } else { None };
         }
         let paused_until = self.overload.paused_until();
         let due_at = |pending: &PendingSend| match pending.stage {
@@ -351,7 +354,9 @@ impl SendQueue {
         let Some(last_failure) = last_failure else { return };
         let mut sends = self.pending.iter_mut().filter(|pending| pending.recipient == recipient);
         let Some(first) = sends.next() else { return };
-        sends.for_each(|later| later.stage = SendStage::Waiting);
+        for later in sends {
+            later.stage = SendStage::Waiting;
+        }
         let failures = first.failures.get_or_insert_with(|| {
             let backoff = SeededBackoff::new(RETRY_MIN, RETRY_MAX, self.seed);
             Box::new(FailureSeries { since: now, backoff })
@@ -377,10 +382,85 @@ impl SendQueue {
             sends.extend(self.remove(index));
         }
         // These sends are older than any refused send, so the device has to repeat them first.
-        sends.iter().for_each(|send| self.refused.stop_awaiting_repeat(&send.to_user));
+        for send in &sends {
+            self.refused.stop_awaiting_repeat(&send.to_user);
+        }
         for send in sends {
             let pause = pause.max(self.overload.retry_after(now));
             replies.push(self.refused.refuse(&send, code, pause, now));
+        }
+    }
+}
+
+/// Limits how many sends one connection passes on after the store has refused one.
+///
+/// Without this limit, the store would get all waiting sends again and again, and would spend its
+/// time on refusing them.
+///
+/// An OVERLOADED reply pauses sending and lowers `in_flight_max` to 1. Each send that is stored
+/// raises it by 1.
+#[derive(Debug)]
+struct OverloadControl {
+    in_flight_max: usize,
+    paused_until: Option<Instant>,
+    pause_backoff: SeededBackoff,
+    /// The time at which the current overload began. Cleared when `in_flight_max` has recovered to
+    /// `OVERLOAD_END_SENDS`.
+    overloaded_since: Option<Instant>,
+}
+
+impl OverloadControl {
+    fn new(seed: u64) -> Self {
+        Self {
+            in_flight_max: SENDS_PENDING_MAX,
+            paused_until: None,
+            pause_backoff: SeededBackoff::new(RETRY_MIN, RETRY_MAX, seed),
+            overloaded_since: None,
+        }
+    }
+
+    /// How many sends may be in flight.
+    fn in_flight_max(&self) -> usize {
+        self.in_flight_max
+    }
+
+    fn paused_until(&self) -> Option<Instant> {
+        self.paused_until
+    }
+
+    /// Ends the pause if its time has passed. Returns whether sends may go to chats.
+    fn try_resume(&mut self, now: Instant) -> bool {
+        self.paused_until.take_if(|until| *until <= now);
+        self.paused_until.is_none()
+    }
+
+    /// Returns how long the device should wait before it repeats a refused send. The time is
+    /// random: one to two times as long as the overload has lasted. It is at least
+    /// `SEND_RETRY_AFTER` and at most `SEND_RETRY_AFTER_MAX`.
+    fn retry_after(&mut self, now: Instant) -> Duration {
+        let since = self.overloaded_since.unwrap_or(now);
+        let lasted = now.saturating_duration_since(since);
+        self.pause_backoff
+            .shorten_randomly((2 * lasted).clamp(2 * SEND_RETRY_AFTER, SEND_RETRY_AFTER_MAX))
+    }
+
+    /// Adapts the limits to the reply for one send.
+    fn adapt(&mut self, reply: ChatReply, now: Instant) {
+        match reply.status {
+            ItemStatus::Overloaded => {
+                self.in_flight_max = 1;
+                self.overloaded_since.get_or_insert(now);
+                let backoff = &mut self.pause_backoff;
+                self.paused_until.get_or_insert_with(|| now + backoff.next(reply.retry_after()));
+            }
+            ItemStatus::Ok | ItemStatus::Duplicate => {
+                self.in_flight_max = (self.in_flight_max + 1).min(SENDS_PENDING_MAX);
+                if self.in_flight_max >= OVERLOAD_END_SENDS {
+                    self.overloaded_since = None;
+                }
+                self.pause_backoff.reset();
+            }
+            _ => {}
         }
     }
 }

@@ -26,9 +26,16 @@ use super::{
 };
 use crate::{
     clock::{now, unix_ms},
-    limits::{IDLE_TIMEOUT_IN_TENTHS_OF_KEEPALIVE, RECONNECT_SPREAD_MIN, RECONNECTS_PER_SECOND},
+    limits::IDLE_TIMEOUT_IN_TENTHS_OF_KEEPALIVE,
     tokens::has_expired,
 };
+
+/// The shortest period over which the reconnects of redirected devices are spread.
+const RECONNECT_SPREAD_MIN: Duration = Duration::from_millis(500);
+
+/// The assumed login capacity of the other gateways, per second. Used when many devices are
+/// redirected.
+const RECONNECTS_PER_SECOND: u64 = 2_000;
 
 /// The table is divided into stripes with a lock each, so that connections rarely wait for each
 /// other.
@@ -49,7 +56,7 @@ impl Default for ConnectionTable {
 }
 
 impl ConnectionTable {
-    /// Later calls return higher ids.
+    /// Returns an unused connection id. Later calls return higher ids.
     pub(crate) fn new_id(&self) -> u64 {
         self.next_id.fetch_add(1, Ordering::Relaxed)
     }
@@ -60,7 +67,7 @@ impl ConnectionTable {
         self.insert(self.new_id(), device, incarnation)
     }
 
-    /// `id` comes from [`Self::new_id`].
+    /// Adds a connection under an `id` from [`Self::new_id`].
     pub(crate) fn insert(
         &self,
         id: u64,

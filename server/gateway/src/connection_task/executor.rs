@@ -43,12 +43,12 @@ impl ConnectionIo {
     }
 }
 
-/// Ignores all actions after one that ends the connection.
+/// Executes actions until one of them ends the connection. Later actions are ignored.
 pub(super) struct ActionExecutor<'a> {
     pub(super) io: &'a mut ConnectionIo,
     registration: &'a RegisteredConnection,
     connections: ConnectionFinder<'a>,
-    /// The messages and receipts that were written.
+    /// The number of messages and receipts that were written.
     delivered: u64,
     close_reason: Option<CloseReason>,
 }
@@ -75,7 +75,7 @@ impl ActionSink for ActionExecutor<'_> {
             }
             ConversationAction::RouteSends(sends) => self.route_sends(sends),
             ConversationAction::RouteReceipts { id, batch } => {
-                let lane = gateway.store.client().lane_of(&batch.to.0);
+                let lane = gateway.store.client().lane_of(&batch.to_user);
                 self.route(Some(lane), RouteItems::Receipts(id, Box::new(batch)));
             }
             ConversationAction::SendDirectReceipt(receipt) => self.send_direct_receipt(receipt),
@@ -107,7 +107,10 @@ impl<'a> ActionExecutor<'a> {
 
     /// Fails if an action has ended the connection.
     pub(super) fn check_open(&mut self) -> Result<(), CloseReason> {
-        self.close_reason.take().map_or(Ok(()), Err)
+        match self.close_reason.take() {
+            Some(reason) => Err(reason),
+            None => Ok(()),
+        }
     }
 
     fn write(&mut self, frame: Frame) {

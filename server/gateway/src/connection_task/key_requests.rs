@@ -24,10 +24,13 @@ use crate::{
     connection::ConversationInput,
     files::FileRequestError,
     gateway::Gateway,
-    limits::{BUDGET_PAUSE_MAX, CUT_OFF_RETRY_AFTER, KEY_REQUEST_RETRY_AFTER},
+    limits::{BUDGET_PAUSE_MAX, CUT_OFF_RETRY_AFTER},
     sessions::store_requests::needs_upgrade,
     user_limits::Demand,
 };
+
+/// The retry delay for a device when no slot for a key request is free.
+const KEY_REQUEST_RETRY_AFTER: Duration = Duration::from_millis(250);
 
 impl ConnectionTask {
     /// Answers a key request in a background task.
@@ -67,10 +70,9 @@ impl ConnectionTask {
             };
             drop(permit);
             gateway.user_limits.end_key_request(handle.user(), lane, now());
-            handle.send_input(build_response_input(
-                id,
-                response.unwrap_or_else(|error| response_from_store_error(&gateway, &error)),
-            ));
+            let response =
+                response.unwrap_or_else(|error| response_from_store_error(&gateway, &error));
+            handle.send_input(build_response_input(id, response));
         });
     }
 
@@ -83,15 +85,15 @@ impl ConnectionTask {
     ) -> Result<OwnedSemaphorePermit, Duration> {
         let store = &self.gateway().store;
         let limits = &self.gateway().user_limits;
-        let device @ (user, _) = self.handle().user_and_device();
+        let user = self.handle().user();
+        let device = self.handle().user_and_device();
         let now = now();
         let files = &self.gateway().files;
         let is_file = matches!(request, Request::File(_));
-        let (permit, is_busy) = match is_file {
-            true => (files.acquire_permit(lane), files.is_busy(lane)),
-            false => {
-                (store.acquire_key_request_permit(lane), store.is_busy_with_key_requests(lane))
-            }
+        let (permit, is_busy) = if is_file {
+            (files.acquire_permit(lane), files.is_busy(lane))
+        } else {
+            (store.acquire_key_request_permit(lane), store.is_busy_with_key_requests(lane))
         };
         let permit = permit.ok_or(KEY_REQUEST_RETRY_AFTER)?;
         if !limits.begin_key_request(user, lane, is_busy, now) {
@@ -144,7 +146,8 @@ async fn ask_store(
     let client = gateway.store.client();
     Ok(match request {
         Request::Publish(mut request) => {
-            (request.device, request.forbids_reset) = (Some(device), !may_reset);
+            request.device = Some(device);
+            request.forbids_reset = !may_reset;
             Response::Publish(client.publish_keys(request).await?)
         }
         Request::Claim(mut request) => {
@@ -169,7 +172,8 @@ async fn ask_store(
             Response::Remove(client.remove_device(request).await?)
         }
         Request::ChangeAccess(mut item) => {
-            (item.user, item.is_from_device) = (device.user, true);
+            item.user = device.user;
+            item.is_from_device = true;
             validate::access_change(&item)?;
             match client.change_access(vec![item]).await?.pop() {
                 Some(result) if result.status() == ItemStatus::Ok => Response::ChangeAccess(result),

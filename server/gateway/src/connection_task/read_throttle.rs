@@ -113,8 +113,9 @@ impl ReadThrottle {
     ) -> Option<Instant> {
         // The difference is negative if earlier polls counted the first pieces of a chunk as
         // ordinary bytes. Later bytes are then free until it is positive again.
-        if let new @ 1.. = bytes_read.wrapping_sub(self.bytes_read).cast_signed() {
-            self.add(new.cast_unsigned());
+        let new_bytes = bytes_read.wrapping_sub(self.bytes_read).cast_signed();
+        if new_bytes > 0 {
+            self.add(new_bytes.cast_unsigned());
             self.bytes_read = bytes_read;
         }
         if self.is_due() {

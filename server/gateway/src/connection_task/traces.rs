@@ -12,10 +12,10 @@ use switchboard_api::{
 };
 use switchboard_process::traces::{TraceSpan, TraceStep, TracedItem};
 
-use crate::{
-    connection::{ConversationInput, PlainFrame},
-    limits::OPEN_SPANS_MAX,
-};
+use crate::connection::{ConversationInput, PlainFrame};
+
+/// Open spans of one connection. Further steps of traced messages get no span.
+const OPEN_SPANS_MAX: usize = 64;
 
 /// The event that ends a span.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,7 +50,8 @@ impl ConnectionTraces {
                 ) {
                     let removal = AwaitedEvent::Removal { seq, ack_id: None };
                     // A direct receipt was never stored, so it gets no span for its removal.
-                    self.begin(TraceStep::Remove, Some(item).filter(|_| !is_direct(seq)), removal);
+                    let stored_item = if is_direct(seq) { None } else { Some(item) };
+                    self.begin(TraceStep::Remove, stored_item, removal);
                 }
             }
             _ => {}

@@ -3,7 +3,7 @@
 //! A device knows that a held chunk is not durable, so losing one is harmless. A chunk is stored by
 //! itself if there is no room for it, or if the rest of its pack does not come.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
@@ -15,9 +15,16 @@ use super::{
     name::FileName,
     packs::{JoinedPack, OTHER_CONTENT, head_of},
 };
-use crate::limits::{
-    HELD_PACK_IDLE_MAX, HELD_PACKS_MAX, HELD_PACKS_PER_USER_MAX, IDLE_PACK_WRITES_MAX, PACK_CHUNKS,
-};
+use crate::limits::{HELD_PACKS_PER_USER_MAX, PACK_CHUNKS};
+
+/// Packs in memory, over all connections. Further chunks are stored one by one.
+const HELD_PACKS_MAX: usize = 128;
+
+/// If a pack gets no further chunk, its chunks are stored after once or twice this time.
+const HELD_PACK_IDLE_MAX: Duration = Duration::from_secs(15);
+
+/// Idle packs that are stored at once.
+const IDLE_PACK_WRITES_MAX: usize = 8;
 
 struct HeldPack {
     name: FileName,
@@ -90,9 +97,10 @@ impl HeldPacks {
             return Err(OTHER_CONTENT);
         }
         pack.is_complete = pack.chunks.keys().copied().eq(head..count.min(head + PACK_CHUNKS));
-        Ok(match pack.is_complete {
-            true => HoldOutcome::Complete(pack.chunks.clone()),
-            false => HoldOutcome::Held,
+        Ok(if pack.is_complete {
+            HoldOutcome::Complete(pack.chunks.clone())
+        } else {
+            HoldOutcome::Held
         })
     }
 
@@ -147,9 +155,10 @@ impl FileService {
 
     async fn store_held(&self, pack: HeldPack) -> Result<(), FileRequestError> {
         let HeldPack { name, head, chunks, .. } = pack;
-        match pack.is_complete {
-            true => self.chunks.store_pack(&name, head, JoinedPack::join(chunks)).await,
-            false => self.chunks.store_each(&name, chunks).await,
+        if pack.is_complete {
+            self.chunks.store_pack(&name, head, JoinedPack::join(chunks)).await
+        } else {
+            self.chunks.store_each(&name, chunks).await
         }
     }
 

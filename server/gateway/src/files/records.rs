@@ -18,7 +18,10 @@ use switchboard_api::{
 use switchboard_sdk::Client;
 
 use super::{FileRequestError, name::FileName};
-use crate::limits::{FILE_QUOTA_BYTES_MIN, FILE_RECORDS_PER_CALL_MAX, FILE_RESERVATION_LIFE};
+use crate::limits::{FILE_QUOTA_BYTES_MIN, FILE_RECORDS_PER_CALL_MAX};
+
+/// How long a reservation of quota lasts if the gateway dies before it admits the file.
+const FILE_RESERVATION_LIFE: Duration = Duration::from_secs(300);
 
 pub(super) struct FileRecords {
     pub(super) client: Client,

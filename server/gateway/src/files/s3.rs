@@ -1,25 +1,30 @@
 //! Objects in an S3-compatible bucket.
+//!
+//! The credentials come only from the files that the settings name.
 
-mod credentials;
 #[cfg(test)]
 mod tests;
 mod transport;
 
 use std::{
+    fs,
     io::{self, ErrorKind},
     ops::Range,
+    path::PathBuf,
     sync::Arc,
 };
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::{
-    Error, ObjectStore as _, ObjectStoreExt as _, PutMode, RetryConfig,
-    aws::{AmazonS3, AmazonS3Builder},
+    CredentialProvider, Error, ObjectStore as _, ObjectStoreExt as _, PutMode, RetryConfig,
+    aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, AwsCredential},
     path::Path,
 };
+use parking_lot::Mutex;
 use switchboard_process::http_client::{HttpClient, tls_config};
-use tokio::sync::OnceCell;
+use switchboard_transport::read_text_file;
+use tokio::{sync::OnceCell, task::spawn_blocking};
 
 use self::transport::{RangeAfterEnd, S3Refusal, S3Transport};
 use crate::config::AttachmentsConfig;
@@ -37,7 +42,7 @@ impl S3Bucket {
     pub(super) fn new(url: &str, config: &AttachmentsConfig) -> io::Result<Self> {
         let client = HttpClient::new(tls_config([]).map_err(io::Error::other)?);
         // This builder reads no variable of the environment.
-        let builder = credentials::add_credentials(AmazonS3Builder::new(), config)?
+        let builder = add_credentials(AmazonS3Builder::new(), config)?
             .with_endpoint(url)
             .with_region(&config.s3_region)
             .with_bucket_name(&config.s3_bucket)
@@ -148,5 +153,100 @@ fn to_io_error(error: Error) -> io::Error {
     match find_cause(&error) {
         Some(S3Refusal(text)) => io::Error::new(ErrorKind::PermissionDenied, text.clone()),
         None => io::Error::other(error),
+    }
+}
+
+/// Each branch sets a provider. Without one, the builder would ask the machine's metadata service.
+fn add_credentials(
+    builder: AmazonS3Builder,
+    config: &AttachmentsConfig,
+) -> io::Result<AmazonS3Builder> {
+    if let Some(path) = &config.s3_web_identity_file {
+        fs::read(path).map_err(|error| describe_unreadable(path, &error))?;
+        return Ok(builder
+            .with_config(AmazonS3ConfigKey::WebIdentityTokenFile, path.to_string_lossy())
+            .with_config(AmazonS3ConfigKey::RoleArn, &config.s3_role_arn)
+            .with_config(AmazonS3ConfigKey::RoleSessionName, "switchboard")
+            .with_config(
+                AmazonS3ConfigKey::StsEndpoint,
+                config.s3_sts_url.as_deref().unwrap_or(""),
+            ));
+    }
+    let file = match (&config.s3_credentials_file, &config.s3_secret_file) {
+        (Some(path), _) => CredentialFile { path: path.clone(), key_id: None },
+        (None, path) => CredentialFile {
+            path: path.clone().unwrap_or_default(),
+            key_id: Some(config.s3_access_key_id.clone()),
+        },
+    };
+    let last = Mutex::new(Arc::new(file.read()?));
+    Ok(builder.with_credentials(Arc::new(RotatingCredentials { file, last })))
+}
+
+fn describe_unreadable(path: &std::path::Path, reason: &dyn std::fmt::Display) -> io::Error {
+    io::Error::other(format!("cannot read {}: {reason}", path.display()))
+}
+
+#[derive(Clone, Debug)]
+struct CredentialFile {
+    path: PathBuf,
+    /// If it is set, the file has only the secret.
+    key_id: Option<String>,
+}
+
+impl CredentialFile {
+    fn read(&self) -> io::Result<AwsCredential> {
+        let text = read_text_file(&self.path).map_err(|it| describe_unreadable(&self.path, &it))?;
+        let (parsed, lack) = match self.key_id.clone() {
+            Some(key_id) => {
+                let secret_key = text.trim().to_owned();
+                (Some(AwsCredential { key_id, secret_key, token: None }), "it is empty")
+            }
+            None => (
+                parse_default_profile(&text),
+                "its profile `default` needs `aws_access_key_id` and `aws_secret_access_key`",
+            ),
+        };
+        let parsed = parsed.filter(|it| !it.secret_key.is_empty());
+        parsed.ok_or_else(|| describe_unreadable(&self.path, &lack))
+    }
+}
+
+/// Reads the format of `~/.aws/credentials`.
+fn parse_default_profile(text: &str) -> Option<AwsCredential> {
+    let lines = text.lines().map(str::trim).skip_while(|it| *it != "[default]").skip(1);
+    let profile = lines.take_while(|it| !it.starts_with('['));
+    let find = |name: &str| {
+        let mut pairs = profile.clone().filter_map(|it| it.split_once('='));
+        let (_, value) = pairs.find(|(key, _)| key.trim().eq_ignore_ascii_case(name))?;
+        let value = value.trim();
+        // The values go into headers.
+        (!value.is_empty() && value.bytes().all(|it| it.is_ascii_graphic())).then(|| value.into())
+    };
+    Some(AwsCredential {
+        key_id: find("aws_access_key_id")?,
+        secret_key: find("aws_secret_access_key")?,
+        token: find("aws_session_token"),
+    })
+}
+
+/// Reads its file for each request, which takes far less time than the request.
+#[derive(Debug)]
+struct RotatingCredentials {
+    file: CredentialFile,
+    /// Used while the file is missing or half written.
+    last: Mutex<Arc<AwsCredential>>,
+}
+
+#[async_trait::async_trait]
+impl CredentialProvider for RotatingCredentials {
+    type Credential = AwsCredential;
+
+    async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
+        let file = self.file.clone();
+        if let Ok(Ok(current)) = spawn_blocking(move || file.read()).await {
+            *self.last.lock() = Arc::new(current);
+        }
+        Ok(self.last.lock().clone())
     }
 }

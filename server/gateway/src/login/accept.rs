@@ -30,9 +30,8 @@ use tracing::{debug, error};
 
 use super::{
     LoginService,
-    address_limit::AddressSlot,
+    addresses::{AddressSlot, client_of_request, is_trusted},
     handshake::{self, hello_timeout_reason},
-    trusted_proxies::{client_of_request, is_trusted},
 };
 use crate::{
     connection::CloseReason,
@@ -225,9 +224,10 @@ async fn identify_client(
     hello_deadline: Instant,
 ) -> io::Result<ClientAddress> {
     let is_proxy = is_trusted(&login.gateway.config.trusted_proxies, peer);
-    let header = match is_proxy {
-        true => timeout_at(hello_deadline, read_proxy_header(stream)).await.unwrap_or(Ok(None))?,
-        false => None,
+    let header = if is_proxy {
+        timeout_at(hello_deadline, read_proxy_header(stream)).await.unwrap_or(Ok(None))?
+    } else {
+        None
     };
     let ip = header.and_then(|header| header.client).unwrap_or(peer);
     let slot = login.address_limiter.acquire(ip);

@@ -24,14 +24,19 @@ use crate::{
     connection::{ClaimedSession, CloseReason, ConnectionTable, DeviceConversation},
     connection_task::socket_failure_reason,
     gateway::{Gateway, RegisteredConnection},
-    limits::{
-        CLAIM_RETRY_AFTER, CUT_OFF_RETRY_AFTER, LEGACY_PUSH_TOKEN_BYTES_MAX, NEW_DEVICE_NUMBERS,
-    },
+    limits::{CUT_OFF_RETRY_AFTER, NEW_DEVICE_NUMBERS},
     metrics::GatewayMetrics,
     sessions::home_redirects::find_redirect,
     tokens::{TokenGrant, TokenRefusal, device_in_token},
     transport::{DeviceSocket, SocketError, SocketEvent},
 };
+
+/// The longest push token that store nodes of release 0.1 accept. With a longer push token, they
+/// refuse the whole claim.
+const LEGACY_PUSH_TOKEN_BYTES_MAX: usize = 512;
+
+/// The shortest retry delay for a device whose claim the store could not process.
+const CLAIM_RETRY_AFTER: Duration = Duration::from_millis(500);
 
 /// Logs a device in, if its Hello arrives by `hello_deadline`. The Welcome frame is only queued,
 /// not written.

@@ -18,12 +18,19 @@ use std::{
 use tokio::sync::oneshot;
 
 use crate::{
-    limits::{
-        LOGIN_BURST, LOGIN_QUEUE_TIME, LOGIN_RETRY_AFTER_MAX, LOGINS_PER_SECOND_DEFAULT,
-        LOGINS_WAITING_MAX,
-    },
+    limits::{LOGIN_QUEUE_TIME, LOGINS_PER_SECOND_DEFAULT},
     rate_limiter::RateLimiter,
 };
+
+/// Burst size of the login rate limit. As many logins are accepted at once as the rate allows in
+/// this time.
+const LOGIN_BURST: Duration = Duration::from_millis(50);
+
+/// Maximum number of logins that wait for their turn.
+const LOGINS_WAITING_MAX: usize = 32_768;
+
+/// The longest retry delay for a device that the login rate limit refuses.
+const LOGIN_RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub(super) enum LoginAdmission {

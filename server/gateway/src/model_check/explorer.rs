@@ -74,7 +74,8 @@ pub(super) fn explore_random(
     STORE.with_borrow_mut(|slot| {
         let (runs, store) = slot.get_or_insert_with(|| (0, ModelStore::new()));
         if *runs == RUNS_PER_STORE {
-            (*runs, *store) = (0, ModelStore::new());
+            *runs = 0;
+            *store = ModelStore::new();
         }
         *runs += 1;
         let mut random = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;

@@ -29,13 +29,19 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tonic::Status;
 use tracing::{debug, info};
 
-use super::{batch::RouteBatch, congestion::RouteDelay, connect_channel, queue::RouteQueue};
+use super::{RouteBatch, congestion::RouteDelay, connect_channel, queue::RouteQueue};
 use crate::{
     clock::now,
     connection::{ChatReply, OutgoingReceipt, ReceiptAnswer},
-    limits::{RECEIPT_ANSWER_WAIT_MAX, RETRY_MAX, RETRY_MIN, ROUTE_STALL_MAX},
+    limits::{RETRY_MAX, RETRY_MIN},
     metrics::GatewayMetrics,
 };
+
+/// How long the answer to a direct receipt waits for a request that leaves anyway.
+const RECEIPT_ANSWER_WAIT_MAX: Duration = Duration::from_millis(4);
+
+/// A Route stream with items in flight is closed after this time without a response.
+const ROUTE_STALL_MAX: Duration = Duration::from_secs(15);
 
 /// How the streams to one chat process are opened.
 pub(super) struct ChatTarget {

@@ -33,7 +33,10 @@ impl CongestionMeter {
         unanswered: usize,
         now: Instant,
     ) -> Option<Duration> {
-        let probe = self.probe.as_mut().filter(|_| answered > 0)?;
+        if answered == 0 {
+            return None;
+        }
+        let probe = self.probe.as_mut()?;
         probe.answered += answered;
         let ended = self.probe.take_if(|it| it.answered >= it.items || unanswered == 0)?;
         self.probe = (unanswered > 0).then_some(DelayProbe {

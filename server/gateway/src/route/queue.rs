@@ -22,17 +22,25 @@ use switchboard_api::v1::{
 use switchboard_transport::RequestQueue;
 use tokio::time::Instant;
 
-use super::batch::{RouteBatch, RouteItems};
 use super::congestion::CongestionMeter;
+use super::{RouteBatch, RouteItems};
 use crate::{
     clock::now,
     connection::{ChatReply, ConnectionHandle, ConversationInput, OutgoingReceipt, ReceiptAnswer},
     limits::{
-        BACKLOG_ALONE_AFTER, BACKLOG_IN_FLIGHT_MAX, BACKLOG_SHARE, RELAYED_QUEUED_MAX,
-        ROUTE_ABANDONED_MAX, ROUTE_BYTES_MAX, ROUTE_FIRST_WINDOW, ROUTE_ITEMS_MAX,
-        ROUTE_NAMES_BYTES,
+        BACKLOG_IN_FLIGHT_MAX, BACKLOG_SHARE, ROUTE_ABANDONED_MAX, ROUTE_BYTES_MAX,
+        ROUTE_FIRST_WINDOW, ROUTE_ITEMS_MAX,
     },
 };
+
+/// Maximum number of direct receipts and answers queued for one Route stream.
+const RELAYED_QUEUED_MAX: usize = 16_384;
+
+/// The size of the buffers for the names and ids that a Route stream copies.
+const ROUTE_NAMES_BYTES: usize = 4 * 1024;
+
+/// [`BACKLOG_IN_FLIGHT_MAX`] is lifted after this many items without a send of another connection.
+const BACKLOG_ALONE_AFTER: u64 = 16_384;
 
 /// The queue of the current stream. Dropping it replies UNAVAILABLE to all its items.
 #[derive(Debug, Default)]
@@ -302,7 +310,7 @@ impl RouteQueue {
             RouteItems::Receipts(id, receipts) => request.receipts.push(Receipts {
                 id: self.register(connection, *id, count, weigh(count)),
                 by: Some(from),
-                to: Some(DeviceRef { user: receipts.to.0.clone(), device: receipts.to.1 }),
+                to: Some(DeviceRef { user: receipts.to_user.clone(), device: receipts.to_device }),
                 state: receipts.state.into(),
                 message_ids: receipts.message_ids.iter().map(|id| self.names.share(id)).collect(),
                 at_ms: receipts.at_ms,

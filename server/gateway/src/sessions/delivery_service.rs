@@ -5,26 +5,29 @@
 //! - Store nodes report which sessions have to end, because their login was revoked, which
 //!   devices have few one-time keys left, and whose access list has changed.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures::StreamExt as _;
-use switchboard_api::device::v1::{self as device, server_frame::Frame};
-use switchboard_api::v1::{
-    DeliverRequest, DeliverResponse, ItemStatus,
-    deliver_request::{AccessChanged, KeysLow, Push, Revoked},
-    release_request,
+use switchboard_api::{
+    device::v1::{self as device, server_frame::Frame},
+    v1::{
+        DeliverRequest, DeliverResponse, ItemStatus,
+        deliver_request::{AccessChanged, KeysLow, Push, Revoked},
+        release_request,
+    },
 };
 use switchboard_process::{event_loops, tasks::spawn};
 use switchboard_transport::{InProcessNetwork, InboundStreams, IncomingMessages, LocalStream};
-use tokio::sync::{Notify, mpsc};
+use tokio::{
+    sync::{Notify, mpsc},
+    time::{Instant, sleep_until},
+};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
+use tonic::Status;
 
 use super::{
-    held_responses::{DeliverResponseSender, HeldResponses, is_from_chat},
-    receipt_relay::deliver_relayed,
-    signal_relay::deliver_signal,
-    store_requests::StoreRequests,
+    receipt_relay::deliver_relayed, signal_relay::deliver_signal, store_requests::StoreRequests,
 };
 use crate::{
     clock::now,
@@ -32,11 +35,20 @@ use crate::{
         ConnectionEvent, ConnectionFinder, ConnectionTable, ConversationInput, PushOutcome,
         ReceiptAnswer,
     },
-    limits::DELIVER_RESPONSES_QUEUED_MAX,
     metrics::GatewayMetrics,
     route::ChatStreams,
     user_limits::UserLimits,
 };
+
+/// Maximum number of responses to pushes that share a write. A chat allows four times as many
+/// requests in flight.
+const DELIVER_RESPONSES_HELD_MAX: usize = 8;
+
+/// How long a response to pushes waits for others.
+const DELIVER_RESPONSE_DELAY_MAX: Duration = Duration::from_millis(250);
+
+/// Maximum number of responses queued on one Deliver stream.
+const DELIVER_RESPONSES_QUEUED_MAX: usize = 16;
 
 #[derive(Clone)]
 pub(crate) struct DeliveryServer {
@@ -106,10 +118,12 @@ impl DeliveryServer {
                     let next = tokio::select! {
                         biased;
                         next = requests.next() => next,
-                        () = held.wait_until_due() => match held.send(&responses).await {
-                            true => continue,
-                            false => return true,
-                        },
+                        () = held.wait_until_due() => {
+                            if !held.send(&responses).await {
+                                return true;
+                            }
+                            continue;
+                        }
                     };
                     let request = match next {
                         Some(Ok(request)) => request,
@@ -258,6 +272,50 @@ fn queue_push(
     connection.push(*epoch, message, *receipt_to)
 }
 
+pub(super) type DeliverResponseSender = mpsc::Sender<Result<DeliverResponse, Status>>;
+
+/// Delays the responses to successful pushes, so that several share one write and one wake-up. No
+/// device waits for these responses; they only let the chat send further requests.
+#[derive(Default)]
+pub(super) struct HeldResponses {
+    responses: Vec<DeliverResponse>,
+    due_at: Option<Instant>,
+}
+
+/// Whether a request comes from a chat. Other callers wait for each response.
+pub(super) fn is_from_chat(request: &DeliverRequest) -> bool {
+    !request.pushes.is_empty() || !request.relayed.is_empty()
+}
+
+impl HeldResponses {
+    /// Adds a response. Returns false if the held responses must be sent now: there are too many,
+    /// or a push has failed and the chat may have to wake its device up.
+    pub(super) fn push(&mut self, response: DeliverResponse) -> bool {
+        let is_success = response.statuses().all(|status| status == ItemStatus::Ok);
+        self.responses.push(response);
+        self.due_at.get_or_insert_with(|| Instant::now() + DELIVER_RESPONSE_DELAY_MAX);
+        is_success && self.responses.len() < DELIVER_RESPONSES_HELD_MAX
+    }
+
+    pub(super) async fn wait_until_due(&self) {
+        match self.due_at {
+            Some(due_at) => sleep_until(due_at).await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Returns false if the stream has ended.
+    pub(super) async fn send(&mut self, stream: &DeliverResponseSender) -> bool {
+        self.due_at = None;
+        for response in self.responses.drain(..) {
+            if stream.send(Ok(response)).await.is_err() {
+                return false;
+            }
+        }
+        true
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use switchboard_api::{
@@ -317,5 +375,31 @@ mod tests {
             follow_ups.sessions_to_release,
             [release_request::Item { device: Some(bob), epoch: 5 }]
         );
+    }
+
+    fn response(id: u64, status: ItemStatus) -> DeliverResponse {
+        DeliverResponse { id, statuses: vec![status.into()] }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn successes_wait_for_a_bounded_time_and_keep_their_order() {
+        let mut held = HeldResponses::default();
+        let start = Instant::now();
+        assert!(held.push(response(1, ItemStatus::Ok)));
+        tokio::time::sleep(DELIVER_RESPONSE_DELAY_MAX / 2).await;
+        assert!(held.push(response(2, ItemStatus::Ok)));
+        held.wait_until_due().await;
+        assert_eq!(start.elapsed(), DELIVER_RESPONSE_DELAY_MAX);
+        let (stream, mut sent) = mpsc::channel(2);
+        assert!(held.send(&stream).await);
+        assert_eq!([(); 2].map(|()| sent.try_recv().unwrap().unwrap().id), [1, 2]);
+    }
+
+    #[test]
+    fn a_fenced_push_or_many_responses_end_the_wait() {
+        assert!(!HeldResponses::default().push(response(1, ItemStatus::Fenced)));
+        let mut held = HeldResponses::default();
+        let last = (1..100).find(|id| !held.push(response(*id, ItemStatus::Ok)));
+        assert_eq!(last, Some(DELIVER_RESPONSES_HELD_MAX as u64));
     }
 }

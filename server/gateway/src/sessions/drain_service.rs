@@ -29,8 +29,11 @@ use super::drain_state::DrainState;
 use crate::{
     clock::now,
     connection::{ConnectionEvent, ConnectionTable},
-    limits::{DRAIN_INTERVAL, DRAIN_RATE_DEFAULT, DRAIN_RATE_MAX, DRAIN_SPREAD_MS},
+    limits::{DRAIN_INTERVAL, DRAIN_RATE_DEFAULT, DRAIN_RATE_MAX},
 };
+
+/// Devices that a drain redirects together connect again within this time, in milliseconds.
+const DRAIN_SPREAD_MS: u64 = 200;
 
 pub(crate) struct DrainServer {
     pub(crate) connections: Arc<ConnectionTable>,

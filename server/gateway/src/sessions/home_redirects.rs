@@ -1,15 +1,19 @@
 //! Redirects devices to the cell that owns their user's shard. A device that does not accept
 //! redirects stays here, and the store forwards its requests.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use switchboard_sdk::Client;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::{
     connection::{CloseReason, ConnectionEvent, ConnectionHandle, ConnectionTable},
-    limits::{DRAIN_INTERVAL, HOME_REDIRECT_DELAY, HOME_REDIRECTS_PER_INTERVAL},
+    limits::{DRAIN_INTERVAL, HOME_REDIRECTS_PER_INTERVAL},
 };
+
+/// The delay before devices are redirected after a move, so that the gateways of the other cell
+/// learn of the move first.
+const HOME_REDIRECT_DELAY: Duration = Duration::from_secs(2);
 
 /// `None` if the user belongs to this cell, or to one without URLs for devices.
 pub(crate) fn find_redirect(client: &Client, user: &[u8]) -> Option<CloseReason> {
@@ -32,7 +36,8 @@ pub(crate) async fn run(client: Client, connections: Arc<ConnectionTable>) {
 
 async fn redirect_gradually(table: &ConnectionTable, find: impl Fn(&[u8]) -> Option<CloseReason>) {
     let redirect_for = |it: &ConnectionHandle| {
-        find(it.user()).filter(|_| it.accepts_home_redirect() && !it.is_redirected())
+        let reason = find(it.user())?;
+        if it.accepts_home_redirect() && !it.is_redirected() { Some(reason) } else { None }
     };
     let mut away = Vec::new();
     table.for_each(|it| away.extend(redirect_for(it).map(|_| it.connection_id)));

@@ -1,5 +1,7 @@
 //! Sends requests to the `DeliveryService` of another gateway.
 
+use std::time::Duration;
+
 use switchboard_api::v1::{
     DeliverRequest, GatewayInfo, SessionInfo, delivery_service_client::DeliveryServiceClient,
 };
@@ -7,7 +9,10 @@ use switchboard_sdk::Credentials;
 use tokio::time::timeout;
 use tonic::{Status, transport::Channel};
 
-use crate::{limits::NOTICE_TIMEOUT, route::connect_channel};
+use crate::route::connect_channel;
+
+/// Timeout of one request with notices or signals.
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct PeerGateway {
     address: String,

@@ -30,9 +30,15 @@ use tracing::debug;
 
 use crate::{
     connection::{ConnectionHandle, ConnectionTable},
-    limits::{RECONCILE_BATCH_MAX, RECONCILE_FIRST_DELAY, RECONCILE_SECOND_DELAY},
+    limits::RECONCILE_BATCH_MAX,
     metrics::GatewayMetrics,
 };
+
+/// Delay of the first reconciliation after a chat process's stream has ended.
+const RECONCILE_FIRST_DELAY: Duration = Duration::from_millis(100);
+
+/// The time from the first reconciliation to the second.
+const RECONCILE_SECOND_DELAY: Duration = Duration::from_secs(1);
 
 /// Reconciles periodically until the future is dropped. A notification on `chat_stream_ended`
 /// triggers an early run.

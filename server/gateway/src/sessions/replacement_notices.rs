@@ -15,10 +15,11 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::peer_gateway::{PeerGateway, gateway_of};
-use crate::{
-    limits::{NOTICES_BATCH_MAX, NOTICES_QUEUED_MAX},
-    metrics::GatewayMetrics,
-};
+use crate::{limits::NOTICES_BATCH_MAX, metrics::GatewayMetrics};
+
+/// Maximum number of queued notices about replaced sessions. Further notices are dropped, because
+/// fencing works without them.
+const NOTICES_QUEUED_MAX: usize = 8_192;
 
 /// A session that was replaced. `is_successor_gone` is true if the newer connection has ended too.
 struct ReplacementNotice {

@@ -19,12 +19,17 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     clock::unix_ms,
-    limits::{
-        KEY_WAIT_REPORT_INTERVAL_MS, REPORTS_QUEUED_MAX, RETRY_MAX, RETRY_MIN, ROUTE_ITEMS_MAX,
-    },
+    limits::{RETRY_MAX, RETRY_MIN, ROUTE_ITEMS_MAX},
     metrics::GatewayMetrics,
     route::ChatStreams,
 };
+
+/// Maximum number of reports of one kind that wait to be sent to a chat process. Further reports
+/// are dropped.
+const REPORTS_QUEUED_MAX: usize = 65_536;
+
+/// Minimum time between two reports that one user waits for the first keys of another.
+const KEY_WAIT_REPORT_INTERVAL_MS: u64 = 60 * 60 * 1000;
 
 /// Queues reports of one kind for the task that sends them.
 struct ReportQueue<T> {

@@ -7,7 +7,7 @@
 //! There is one task per destination gateway, so an unresponsive gateway does not delay the signals
 //! for the others. Likewise, each cell has its own first queue and look-ups.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use switchboard_api::{
@@ -30,13 +30,16 @@ use super::{
     peer_gateway::{PeerGateway, gateway_of},
     store_requests::needs_upgrade,
 };
-use crate::{
-    connection::ConnectionTable,
-    limits::{
-        SIGNAL_LOCATE_TIMEOUT, SIGNALS_BATCH_MAX, SIGNALS_PER_GATEWAY_MAX, SIGNALS_QUEUED_MAX,
-    },
-    metrics::GatewayMetrics,
-};
+use crate::{connection::ConnectionTable, limits::SIGNALS_BATCH_MAX, metrics::GatewayMetrics};
+
+/// Maximum number of signals that wait for the look-up of their recipients, over all connections.
+const SIGNALS_QUEUED_MAX: usize = 8_192;
+
+/// Maximum number of signals queued for each other gateway.
+const SIGNALS_PER_GATEWAY_MAX: usize = 2_048;
+
+/// Timeout of the look-up of recipients.
+const SIGNAL_LOCATE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A signal whose recipient has not been located yet.
 struct QueuedSignal {

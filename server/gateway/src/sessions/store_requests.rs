@@ -23,11 +23,17 @@ use tracing::debug;
 
 use crate::{
     connection::{ConnectionHandle, ConversationInput, FetchedPage, PageRequest},
-    limits::{
-        BUSY_KEY_REQUESTS_MAX, CLAIM_RETRY_PAUSE, CLAIM_WAIT_MAX, KEY_REQUESTS_IN_FLIGHT_MAX,
-    },
+    limits::{CLAIM_RETRY_PAUSE, CLAIM_WAIT_MAX},
     metrics::GatewayMetrics,
 };
+
+/// Maximum number of public-key requests in flight, over all connections. Further requests are
+/// refused.
+const KEY_REQUESTS_IN_FLIGHT_MAX: usize = 1_024;
+
+/// Maximum number of key requests from busy connections that are at the store of this cell at a
+/// time. The others wait.
+const BUSY_KEY_REQUESTS_MAX: usize = 16;
 
 /// A client whose connections belong to the event loop that builds the batches. So a batch changes no
 /// thread, and the renewal of the lease, which has another client, never waits behind that loop.

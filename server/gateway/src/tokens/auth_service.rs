@@ -1,6 +1,6 @@
 //! Asks an HTTP service of the application whether a token is valid.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use http_body_util::Full;
@@ -17,18 +17,23 @@ use tokio::{sync::Semaphore, time::timeout};
 use tracing::warn;
 
 use super::{
-    claims::{Claims, TokenGrant},
-    grant_cache::{GrantCache, digest},
+    claims::{Claims, GrantCache, TokenGrant, digest},
     refusal::TokenRefusal,
 };
 use crate::{
     clock::unix_ms,
-    limits::{
-        AUTH_ANSWER_BYTES_MAX, AUTH_CACHE_TTL_MS, AUTH_REQUEST_TIMEOUT,
-        AUTH_REQUESTS_IN_FLIGHT_MAX, AUTH_WARNING_INTERVAL,
-    },
+    limits::{AUTH_CACHE_TTL_MS, AUTH_REQUEST_TIMEOUT},
     metrics::GatewayMetrics,
 };
+
+/// Maximum number of requests to `auth_url` in flight.
+const AUTH_REQUESTS_IN_FLIGHT_MAX: usize = 256;
+
+/// Minimum interval between warnings that tokens cannot be checked.
+const AUTH_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Maximum size of a response from `auth_url`.
+const AUTH_ANSWER_BYTES_MAX: usize = 16 * 1024;
 
 #[derive(Serialize)]
 struct TokenCheckRequest<'a> {

@@ -1,9 +1,11 @@
 //! The claims of a login token, and what they allow.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, fmt, num::NonZeroUsize};
 
-use aws_lc_rs::digest::{SHA256, digest};
+use aws_lc_rs::digest::{Context, SHA256};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use lru::LruCache;
+use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use switchboard_api::{
     device::v1::Hello,
@@ -12,7 +14,15 @@ use switchboard_api::{
 use switchboard_process::decode_base64;
 
 use super::refusal::TokenRefusal;
-use crate::limits::{CLOCK_SKEW_MAX, REVOCATION_DOUBT_MAX_MS};
+use crate::limits::CLOCK_SKEW_MAX;
+
+/// A token whose `iat` has whole seconds can look revoked although it was issued just after the
+/// revocation. For this long after `iat`, the device is told to retry. The time covers the rest of
+/// that second, and the token's way to the gateway.
+const REVOCATION_DOUBT_MAX_MS: u64 = 5_000;
+
+/// Capacity of the cache of valid tokens, which avoids verifying a signature twice.
+const TOKENS_CACHED_MAX: usize = 65_536;
 
 /// The claim that names the user, unless another one is configured.
 pub(super) const SUBJECT_CLAIM: &str = "sub";
@@ -52,9 +62,10 @@ impl TokenGrant {
     /// `arrived_at_ms` is `None` if the clock of this gateway is wrong.
     pub(crate) fn refusal_if_revoked(self, arrived_at_ms: Option<u64>) -> TokenRefusal {
         let is_recent = |at_ms| at_ms < self.issued_at_ms + REVOCATION_DOUBT_MAX_MS;
-        match self.has_whole_seconds && arrived_at_ms.is_none_or(is_recent) {
-            true => TokenRefusal::RevokedJustNow,
-            false => TokenRefusal::Revoked,
+        if self.has_whole_seconds && arrived_at_ms.is_none_or(is_recent) {
+            TokenRefusal::RevokedJustNow
+        } else {
+            TokenRefusal::Revoked
         }
     }
 
@@ -138,7 +149,7 @@ impl Claims {
     }
 
     fn check_device(&self, hello: &Hello, user_claim: &str) -> Result<(), TokenRefusal> {
-        let encoded = self.get("user_base64").filter(|_| user_claim == SUBJECT_CLAIM);
+        let encoded = if user_claim == SUBJECT_CLAIM { self.get("user_base64") } else { None };
         let text = encoded.or_else(|| self.get(user_claim)).ok_or(TokenRefusal::NoUser)?;
         let text = as_text(text).ok_or(TokenRefusal::Claims)?;
         let user = match encoded {
@@ -244,7 +255,8 @@ fn user_id_of(subject: &str) -> String {
     if subject.len() <= USER_BYTES_MAX && !looks_hashed {
         return subject.to_owned();
     }
-    format!("{DIGEST_PREFIX}{}", URL_SAFE_NO_PAD.encode(digest(&SHA256, subject.as_bytes())))
+    let hash = aws_lc_rs::digest::digest(&SHA256, subject.as_bytes());
+    format!("{DIGEST_PREFIX}{}", URL_SAFE_NO_PAD.encode(hash))
 }
 
 /// Whether a token may have been issued after `unix_ms`, judging by its `iat` and allowing for
@@ -264,4 +276,44 @@ fn skew_ms() -> u64 {
 /// `u64::MAX`.
 fn to_ms(seconds: f64) -> u64 {
     (seconds * 1_000.0).round() as u64
+}
+
+type Digest = [u8; 32];
+
+/// Returns the cache key: the SHA-256 hash of the token, user and device in `hello`.
+pub(super) fn digest(hello: &Hello) -> Digest {
+    let mut context = Context::new(&SHA256);
+    context.update(&(hello.user.len() as u64).to_le_bytes());
+    context.update(&hello.user);
+    context.update(&hello.device.to_le_bytes());
+    context.update(hello.token.as_bytes());
+    let mut digest = Digest::default();
+    digest.copy_from_slice(context.finish().as_ref());
+    digest
+}
+
+/// Caches the grants of valid tokens, because devices log in with the same token many times.
+/// The least recently used entry is evicted. Each entry has its expiry time, in Unix milliseconds.
+pub(super) struct GrantCache(Mutex<LruCache<Digest, (TokenGrant, u64)>>);
+
+impl GrantCache {
+    pub(super) fn new() -> Self {
+        let capacity = const { NonZeroUsize::new(TOKENS_CACHED_MAX).unwrap() };
+        Self(Mutex::new(LruCache::sparse(capacity)))
+    }
+
+    pub(super) fn get(&self, token: &Digest, unix_ms: u64) -> Option<TokenGrant> {
+        let (grant, until_ms) = *self.0.lock().get(token)?;
+        (unix_ms < until_ms).then_some(grant)
+    }
+
+    pub(super) fn insert(&self, token: Digest, grant: TokenGrant, until_ms: u64) {
+        self.0.lock().put(token, (grant, until_ms));
+    }
+}
+
+impl fmt::Debug for GrantCache {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("GrantCache")
+    }
 }

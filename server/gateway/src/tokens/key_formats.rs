@@ -81,9 +81,10 @@ pub(super) fn read_public_keys(file: &[u8]) -> Result<Vec<VerificationKey>, Logi
         Err(_) if text.contains(PEM_BEGIN) && !text.starts_with('{') => read_pem(&text, None),
         Err(error) => {
             let bare = read_der(file).or_else(|| read_der(&decode_base64(&text).ok()?));
-            let fault = match text.contains('{') {
-                true => LoginKeyFault::Json { line: error.line(), column: error.column() },
-                false => LoginKeyFault::NoKey,
+            let fault = if text.contains('{') {
+                LoginKeyFault::Json { line: error.line(), column: error.column() }
+            } else {
+                LoginKeyFault::NoKey
             };
             vec![VerificationKey::new(bare.ok_or(fault)?, None)]
         }

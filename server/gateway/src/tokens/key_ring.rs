@@ -7,13 +7,15 @@ use switchboard_api::device::v1::Hello;
 use switchboard_process::decode_base64;
 
 use super::{
-    claims::{Claims, ExpectedClaims, TokenGrant},
-    grant_cache::{GrantCache, digest},
+    claims::{Claims, ExpectedClaims, GrantCache, TokenGrant, digest},
     key_formats::key_id,
     refusal::TokenRefusal,
     verification_key::VerificationKey,
 };
-use crate::limits::AUTH_KEYS_TRIED_MAX;
+
+/// Maximum number of keys that are tried for one token, if the token does not say which key signed
+/// it.
+const AUTH_KEYS_TRIED_MAX: usize = 4;
 
 /// The parts of a JWT (RFC 7515). Nothing in it is verified.
 struct SignedToken<'a> {
@@ -102,9 +104,10 @@ impl KeyRing {
         let mut refusal = TokenRefusal::UnknownKey;
         for key in named.chain(unnamed).take(AUTH_KEYS_TRIED_MAX) {
             if key.verifies(&algorithm, message.as_bytes(), &signature) {
-                return match is_of_issuer(key) {
-                    true => claims.ok_or(TokenRefusal::Claims),
-                    false => Err(TokenRefusal::Issuer),
+                return if is_of_issuer(key) {
+                    claims.ok_or(TokenRefusal::Claims)
+                } else {
+                    Err(TokenRefusal::Issuer)
                 };
             }
             refusal = TokenRefusal::Signature;

@@ -1,4 +1,6 @@
 //! Loads the keys that verify login tokens from files and URLs. Loads them again when they change.
+//!
+//! Public keys at a URL are fetched directly or through OpenID Connect Discovery.
 
 #[cfg(test)]
 mod tests;
@@ -14,28 +16,41 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use futures::future::join_all;
-use hyper::Uri;
+use http_body_util::Full;
+use hyper::{Request, StatusCode, Uri, header};
 use parking_lot::{Mutex, RwLock};
+use serde::Deserialize;
 use switchboard_api::device::v1::Hello;
-use switchboard_process::{FileChanges, http_client::HttpClient, url::hide_secrets};
+use switchboard_process::{
+    FileChanges,
+    http_client::{HttpClient, describe_status},
+    url::{hide_secrets, resolve_link},
+};
+use switchboard_transport::decode_text;
 use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
 use super::{
-    claims::{ExpectedClaims, TokenGrant, may_be_issued_after},
+    claims::{ExpectedClaims, TokenGrant, is_same_issuer, may_be_issued_after},
     key_formats::{LoginKeyFault, read_public_keys, read_secret_keys},
     key_ring::KeyRing,
-    key_url::{KeyProblem, fetch_keys},
     refusal::TokenRefusal,
     signature_threads::SignatureThreads,
     verification_key::VerificationKey,
 };
 use crate::{
     clock::unix_ms,
-    limits::{AUTH_KEYS_MISSING_INTERVAL, AUTH_KEYS_REFETCH_INTERVAL, AUTH_KEYS_REFRESH_INTERVAL},
+    limits::{AUTH_KEYS_REFETCH_INTERVAL, AUTH_KEYS_REFRESH_INTERVAL, AUTH_REQUEST_TIMEOUT},
     metrics::GatewayMetrics,
 };
+
+/// Maximum size of a response from a URL in `auth_keys`.
+const AUTH_KEYS_BYTES_MAX: usize = 256 * 1024;
+
+/// Interval at which keys are fetched while a URL has a problem.
+const AUTH_KEYS_MISSING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Why the keys of login tokens cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -183,9 +198,10 @@ impl LoginKeys {
         // Load the timestamp first, so that `new_ring` is at least as recent as `refreshed_at_ms`.
         let refreshed_at_ms = self.refreshed_at_ms.load(Ordering::Acquire);
         let new_ring = self.ring.read().clone();
-        let result = match Arc::ptr_eq(&ring, &new_ring) {
-            true => Err(refusal),
-            false => self.check_with(&new_ring, hello).await,
+        let result = if Arc::ptr_eq(&ring, &new_ring) {
+            Err(refusal)
+        } else {
+            self.check_with(&new_ring, hello).await
         };
         match result {
             Err(TokenRefusal::Signature) if self.are_all_urls_unusable() => result,
@@ -233,7 +249,8 @@ impl LoginKeys {
 
     fn are_all_urls_unusable(&self) -> bool {
         let problems = self.problems.lock();
-        let mut of_urls = self.sources.iter().zip(&*problems).filter(|it| it.0.path().is_none());
+        let mut of_urls =
+            self.sources.iter().zip(&*problems).filter(|(source, _)| source.path().is_none());
         of_urls.all(|(_, problem)| problem.as_ref().is_some_and(|it| it.is_permanent))
     }
 
@@ -267,10 +284,8 @@ impl LoginKeys {
         loop {
             self.refresh_keys_from_urls().await;
             let has_problem = self.problems.lock().iter().any(Option::is_some);
-            let interval = match has_problem {
-                true => AUTH_KEYS_MISSING_INTERVAL,
-                false => AUTH_KEYS_REFRESH_INTERVAL,
-            };
+            let interval =
+                if has_problem { AUTH_KEYS_MISSING_INTERVAL } else { AUTH_KEYS_REFRESH_INTERVAL };
             if timeout(interval, changes.next()).await.is_ok() {
                 self.reload_files();
             }
@@ -334,4 +349,69 @@ impl LoginKeys {
         };
         self.problems.lock()[index] = problem;
     }
+}
+
+/// Why a file or a URL gave no keys.
+#[derive(Clone, Debug)]
+pub(super) struct KeyProblem {
+    pub(super) cause: String,
+    /// Whether the problem lasts until somebody corrects a setting or the provider.
+    pub(super) is_permanent: bool,
+}
+
+impl KeyProblem {
+    fn at(url: &Uri, cause: impl std::fmt::Display, is_permanent: bool) -> Self {
+        Self { cause: hide_secrets(&format!("{url} {cause}")), is_permanent }
+    }
+}
+
+#[derive(Deserialize)]
+struct DiscoveryDocument {
+    issuer: String,
+    jwks_uri: String,
+}
+
+/// Fetches the keys that `url` serves, or those that its discovery document names. Such a document
+/// must be that of one of `issuers`, unless the list is empty.
+pub(super) async fn fetch_keys(
+    http: &HttpClient,
+    url: &Uri,
+    issuers: &[String],
+) -> Result<Vec<VerificationKey>, KeyProblem> {
+    let read =
+        |url, body: &[u8]| read_public_keys(body).map_err(|it| KeyProblem::at(url, it, true));
+    let body = fetch(http, url).await?;
+    let Ok(DiscoveryDocument { issuer, jwks_uri }) = serde_json::from_slice(&decode_text(&body))
+    else {
+        return read(url, &body);
+    };
+    let is_expected = |it: &String| is_same_issuer(it, &issuer) || is_same_issuer(&issuer, it);
+    if !issuers.is_empty() && !issuers.iter().any(is_expected) {
+        let cause = format!("names the issuer {issuer:?}, which is not in `auth_issuer`");
+        return Err(KeyProblem::at(url, cause, true));
+    }
+    let keys_url = resolve_link(url, &jwks_uri).ok_or_else(|| {
+        KeyProblem::at(url, format!("has the `jwks_uri` {jwks_uri:?}, which is not https://"), true)
+    })?;
+    let mut keys = read(&keys_url, &fetch(http, &keys_url).await?)?;
+    keys.iter_mut().for_each(|key| key.issuer = Some(issuer.clone()));
+    Ok(keys)
+}
+
+async fn fetch(http: &HttpClient, url: &Uri) -> Result<Bytes, KeyProblem> {
+    let accepted = "application/json, application/jwk-set+json, */*";
+    let request = Request::get(url.clone()).header(header::ACCEPT, accepted).body(Full::default());
+    let request = request.map_err(|error| KeyProblem::at(url, error, true))?;
+    let response = http.send(request, AUTH_REQUEST_TIMEOUT, AUTH_KEYS_BYTES_MAX).await;
+    let response =
+        response.map_err(|error| KeyProblem::at(url, format!("is not reached: {error}"), false))?;
+    let status = response.status();
+    if !status.is_success() {
+        let is_temporary = status.is_server_error()
+            || matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS);
+        let cause = format!("answers {}", describe_status(&response));
+        return Err(KeyProblem::at(url, cause, !is_temporary));
+    }
+    let cause = format!("has an answer that is cut off, or above {AUTH_KEYS_BYTES_MAX} bytes");
+    response.into_body().ok_or_else(|| KeyProblem::at(url, cause, false))
 }

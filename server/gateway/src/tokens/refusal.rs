@@ -4,8 +4,10 @@ use std::{fmt, time::Duration};
 
 use switchboard_api::device::v1::error::Code;
 
-use super::verifier::TokenError;
-use crate::limits::AUTH_RETRY_AFTER;
+use super::TokenError;
+
+/// The longest retry time for a device whose token could not be checked.
+const AUTH_RETRY_AFTER: Duration = Duration::from_secs(4);
 
 /// Why a login token is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

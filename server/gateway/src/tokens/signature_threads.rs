@@ -7,7 +7,13 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{claims::TokenGrant, refusal::TokenRefusal};
-use crate::limits::{SIGNATURES_PER_BATCH_MAX, SIGNATURES_QUEUED_MAX};
+
+/// Maximum number of tokens queued for signature verification. Further logins wait.
+const SIGNATURES_QUEUED_MAX: usize = 1_024;
+
+/// A thread verifies at most this many signatures before it reports the results. That is 1 to 2 ms
+/// of work.
+const SIGNATURES_PER_BATCH_MAX: usize = 32;
 
 type TokenResult = Result<TokenGrant, TokenRefusal>;
 

@@ -25,10 +25,10 @@ use switchboard_api::device::v1::{Hello, error::Code};
 use tempfile::TempDir;
 
 use super::{
+    TokenVerifier,
     mint::{SigningKey, TokenRequest, to_pem},
     refusal::TokenRefusal,
     token_checker::TokenChecker,
-    verifier::TokenVerifier,
 };
 use crate::{clock::unix_ms, config::GatewayConfig, limits::AUTH_KEYS_REFETCH_INTERVAL};
 

@@ -7,11 +7,11 @@ use switchboard_process::http_client::{HttpClient, tls_config};
 use tracing::warn;
 
 use super::{
+    TokenVerifier,
     auth_service::AuthService,
     claims::{ExpectedClaims, TokenGrant},
     login_keys::{KeySource, LoginKeyError, LoginKeys},
     refusal::TokenRefusal,
-    verifier::TokenVerifier,
 };
 use crate::{config::GatewayConfig, metrics::GatewayMetrics};
 
@@ -62,10 +62,11 @@ impl TokenChecker {
         }
         let mut sources = Vec::new();
         for source in config.auth_keys.iter().chain(&config.discovery_urls()) {
-            sources.push(match source.contains("://") {
-                true => KeySource::Url(source.parse()?),
-                false => KeySource::File(Path::new(source).to_owned()),
-            });
+            if source.contains("://") {
+                sources.push(KeySource::Url(source.parse()?));
+            } else {
+                sources.push(KeySource::File(Path::new(source).to_owned()));
+            }
         }
         sources.extend(config.auth_secret_file.clone().map(KeySource::Secret));
         sources.extend(config.additional_auth_key.clone().map(KeySource::File));

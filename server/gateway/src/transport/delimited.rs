@@ -19,7 +19,10 @@ use switchboard_api::{
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 
 use super::SocketError;
-use crate::limits::{CLOSE_DISCARDED_BYTES_MAX, READ_CHUNK_BYTES, SPARE_WRITE_BYTES_MAX};
+use crate::limits::{CLOSE_DISCARDED_BYTES_MAX, READ_CHUNK_BYTES};
+
+/// A thread reuses a write buffer of up to this size for all its sockets.
+const SPARE_WRITE_BYTES_MAX: usize = 16 * 1024;
 
 thread_local! {
     /// The buffer that was last written whole. It has grown already, and is still in the cache.

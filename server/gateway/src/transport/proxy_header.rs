@@ -138,7 +138,10 @@ fn parse_fields<A: FromStr + Into<IpAddr>>(
     let is_port = |port: &&str| port.parse().is_ok_and(|it: u16| it.to_string() == **port);
     let is_valid =
         destination.parse::<A>().is_ok() && ports.len() == 2 && ports.iter().all(is_port);
-    source.parse::<A>().ok().filter(|_| is_valid).map(ProxyHeader::with_client)
+    if !is_valid {
+        return None;
+    }
+    source.parse::<A>().ok().map(ProxyHeader::with_client)
 }
 
 #[cfg(test)]

@@ -16,11 +16,19 @@ use quinn_proto::RandomConnectionIdGenerator;
 
 use crate::{
     config::GatewayConfig,
-    limits::{
-        QUIC_CONNECTION_ID_BYTES, QUIC_IDLE_TIMEOUT_IN_KEEPALIVES, QUIC_IDLE_TIMEOUT_MIN,
-        QUIC_RECEIVE_WINDOW, QUIC_RESET_INTERVAL_MIN, QUIC_SEND_WINDOW,
-    },
+    limits::{QUIC_IDLE_TIMEOUT_IN_KEEPALIVES, QUIC_RECEIVE_WINDOW, QUIC_SEND_WINDOW},
 };
+
+/// The shortest idle timeout of QUIC. A device that waits for its Welcome does not know the
+/// keepalive interval yet.
+const QUIC_IDLE_TIMEOUT_MIN: Duration = Duration::from_secs(120);
+
+/// The shortest time between two stateless resets of QUIC. After a crash, every device needs one.
+const QUIC_RESET_INTERVAL_MIN: Duration = Duration::from_micros(200);
+
+/// The length of a QUIC connection id. An id must never repeat, because its stateless reset stays
+/// valid across restarts.
+const QUIC_CONNECTION_ID_BYTES: usize = 16;
 
 /// The key of stateless resets (RFC 9000, section 10.3). It survives a restart.
 ///

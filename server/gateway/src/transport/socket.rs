@@ -14,9 +14,7 @@ use prost::Message as _;
 use switchboard_api::device::v1::{ClientFrame, ServerFrame};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::{
-    SocketError, delimited::DelimitedSocket, device_stream::DeviceStream, websocket::WebSocket,
-};
+use super::{DeviceStream, SocketError, delimited::DelimitedSocket, websocket::WebSocket};
 
 /// What [`DeviceSocket::drive`] has completed.
 #[derive(Debug)]

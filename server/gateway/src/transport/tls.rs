@@ -29,7 +29,10 @@ use rustls::{
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::listeners::ALPN_HTTP;
-use crate::limits::{READ_CHUNK_BYTES, TLS_RECORD_BYTES};
+use crate::limits::READ_CHUNK_BYTES;
+
+/// Payload bytes of a TLS record: the maximum that TLS allows.
+const TLS_RECORD_BYTES: usize = 16 * 1024;
 
 /// What to encrypt once the connection can send data.
 enum TlsWrite<'a> {

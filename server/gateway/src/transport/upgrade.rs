@@ -56,7 +56,8 @@ pub(crate) async fn upgrade<S: AsyncRead + AsyncWrite + Unpin>(
 #[allow(clippy::result_large_err)]
 fn check_headers(headers: &HeaderMap, allowed_origins: &[String]) -> Result<(), ErrorResponse> {
     // Only browsers send an origin. Scripts of a page cannot change it.
-    if let Some(origin) = headers.get(header::ORIGIN).filter(|_| !allowed_origins.is_empty())
+    if let Some(origin) = headers.get(header::ORIGIN)
+        && !allowed_origins.is_empty()
         && !allowed_origins.iter().any(|it| it.as_bytes().eq_ignore_ascii_case(origin.as_bytes()))
     {
         let reason = "pages of this origin may not connect: see `allowed_origins` of the gateway";

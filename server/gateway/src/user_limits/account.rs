@@ -19,13 +19,17 @@ use switchboard_sdk::Lane;
 
 use super::{Demand, fair_share::Workload};
 use crate::{
-    limits::{
-        ACCOUNT_IDLE_MAX, BUDGET_PAUSE_MAX, RECENT_RECIPIENTS_MAX, UNCHARGED_NS_MAX,
-        UNCHARGED_RECIPIENTS_MAX,
-    },
+    limits::{ACCOUNT_IDLE_MAX, BUDGET_PAUSE_MAX, UNCHARGED_NS_MAX},
     metrics::GatewayMetrics,
     rate_limiter::RateLimiter,
 };
+
+/// Maximum number of a user's recipients that wait for a charge. A further recipient is not
+/// reported, so the store treats it as a stranger until the next message.
+const UNCHARGED_RECIPIENTS_MAX: usize = 4_096;
+
+/// How many recipients an account remembers, so that it does not name them in each charge.
+const RECENT_RECIPIENTS_MAX: usize = 448;
 
 const NEW_RECIPIENTS: usize = Budget::NewRecipients as usize;
 const REFILL: Duration = Duration::from_nanos(BUDGET_REFILL_NS);

@@ -2,7 +2,7 @@
 
 use std::{
     sync::{Arc, atomic::Ordering},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use futures::future::join_all;
@@ -18,12 +18,19 @@ use tracing::debug;
 use super::UserLimits;
 use crate::{
     clock::now,
-    limits::{
-        ACCOUNT_STRIPES, CHARGE_BATCH_RECIPIENTS_MAX, CHARGE_INTERVAL, CHARGES_PER_STEP,
-        URGENT_CHARGE_INTERVAL,
-    },
+    limits::{ACCOUNT_STRIPES, CHARGE_INTERVAL},
     metrics::GatewayMetrics,
 };
+
+/// A round of charges runs in steps. A step ends after the stripe in which it reaches this many
+/// charges.
+const CHARGES_PER_STEP: usize = 48;
+
+/// The shortest time between two batches of charges.
+const URGENT_CHARGE_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Maximum number of recipients in one batch of charges.
+const CHARGE_BATCH_RECIPIENTS_MAX: usize = 8_192;
 
 /// Visits all accounts once in each `CHARGE_INTERVAL`. A round is spread over its interval in small
 /// steps, because messages wait while the store applies a batch of charges.

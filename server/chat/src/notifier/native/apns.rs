@@ -72,10 +72,13 @@ impl ApnsSender {
         // Validate the token: it comes from the device, and becomes part of the URL path.
         let is_hex =
             !device_token.is_empty() && device_token.bytes().all(|it| it.is_ascii_hexdigit());
-        let built =
-            self.provider_token(now_s).filter(|_| is_hex).and_then(|(signed_at_s, token)| {
-                Some((signed_at_s, self.build_request(device_token, &token, wake_up, now_s)?))
-            });
+        let built = match self.provider_token(now_s) {
+            Some((signed_at_s, token)) if is_hex => {
+                let request = self.build_request(device_token, &token, wake_up, now_s);
+                request.map(|request| (signed_at_s, request))
+            }
+            _ => None,
+        };
         let Some((signed_at_s, request)) = built else {
             let text = "a push token is not `apns:` followed by hexadecimal digits";
             return PushAnswer::new(RequestOutcome::Refused, text).doubtful();
@@ -134,7 +137,8 @@ impl ApnsSender {
 
     fn sign_token(&self, now_s: u64) -> Option<String> {
         let mut header = Header::new(Algorithm::ES256);
-        (header.typ, header.kid) = (None, Some(self.config.key_id.clone()));
+        header.typ = None;
+        header.kid = Some(self.config.key_id.clone());
         let claims = json!({ "iss": self.config.team_id, "iat": now_s });
         jsonwebtoken::encode(&header, &claims, &self.key).ok()
     }

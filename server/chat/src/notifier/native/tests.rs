@@ -128,7 +128,8 @@ impl Channel {
     fn verify(&self, token: &str, algorithm: Algorithm) -> TokenData<Value> {
         let mut validation = Validation::new(algorithm);
         validation.required_spec_claims.clear();
-        (validation.validate_exp, validation.validate_aud) = (false, false);
+        validation.validate_exp = false;
+        validation.validate_aud = false;
         jsonwebtoken::decode(token, &self.public_key, &validation).unwrap()
     }
 }

@@ -37,7 +37,10 @@ impl Subscription {
     pub(crate) fn parse(text: &str, hosts: &[String]) -> Option<(usize, Self)> {
         let SubscriptionJson { endpoint, keys } = serde_json::from_str(text).ok()?;
         let endpoint: Uri = endpoint.parse().ok()?;
-        let authority = endpoint.authority().filter(|_| endpoint.scheme_str() == Some("https"))?;
+        if endpoint.scheme_str() != Some("https") {
+            return None;
+        }
+        let authority = endpoint.authority()?;
         // Reject URLs with userinfo, which would let the device choose the credentials of the
         // request.
         if authority.as_str().contains('@') {

@@ -22,7 +22,9 @@ use super::{
     outbound::hand_back_read,
     write_replies,
 };
-use crate::limits::READ_BATCHES_PENDING_MAX;
+
+/// Maximum number of read receipt batches that are not durable yet.
+const READ_BATCHES_PENDING_MAX: usize = 64;
 
 /// A frame that counts against the budgets of its user.
 #[derive(Clone, Copy)]

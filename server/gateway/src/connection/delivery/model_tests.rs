@@ -206,7 +206,10 @@ impl DeliveryModel {
     }
 
     fn read_page(&mut self) {
-        let Some(request) = self.fetch.filter(|_| self.page.is_none()) else { return };
+        let Some(request) = self.fetch else { return };
+        if self.page.is_some() {
+            return;
+        }
         assert!(request.min_position <= self.position, "no replica will reach this position");
         let mut found = self.mailbox.range(request.after_seq + 1..);
         let count = usize::try_from(request.messages_max).unwrap();
@@ -224,7 +227,8 @@ impl DeliveryModel {
         } else {
             return;
         }
-        (self.fetch, self.page) = (None, None);
+        self.fetch = None;
+        self.page = None;
     }
 
     fn ack(&mut self, up_to_seq: u64, seqs: &[u64], actions: &mut DeliveryActions) {
@@ -240,7 +244,8 @@ impl DeliveryModel {
         let session = ClaimedSession { epoch: self.position, tail: self.tail() };
         self.delivery = Delivery::new(session, WINDOW, self.position);
         self.delivery.set_capacity(self.queued_bytes, 100);
-        (self.fetch, self.page) = (None, None);
+        self.fetch = None;
+        self.page = None;
         self.delayed_pushes.clear();
         self.last_delivered = 0;
         self.handled.clear();

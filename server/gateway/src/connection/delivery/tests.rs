@@ -296,3 +296,14 @@ fn a_failed_fetch_is_retried() {
     // The answer to the first fetch comes too late.
     assert_eq!(harness.page(request.id, page(&[10], false, 10)), []);
 }
+
+#[test]
+fn a_prefix_and_single_seqs_are_remembered_within_bounds() {
+    let mut early = EarlyAcks::default();
+    early.add(10, &[5, 12, 15], 7);
+    assert!(early.take(8) && early.take(10) && early.take(12));
+    assert!(!early.take(11) && !early.take(12));
+    let many: Vec<u64> = (100..100 + 2 * EARLY_ACK_SEQS_MAX as u64).collect();
+    early.add(0, &many, 99);
+    assert!(early.seqs.len() <= EARLY_ACK_SEQS_MAX && early.take(100));
+}

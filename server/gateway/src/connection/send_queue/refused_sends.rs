@@ -12,9 +12,10 @@ use bytes::Bytes;
 use switchboard_api::device::v1::{Error, Send, error::Code};
 
 use super::SendReply;
-use crate::limits::{
-    LATER_SEND_RETRY_AFTER, REFUSED_RECIPIENTS_MAX, REPEAT_GRACE, STORED_IDS_REMEMBERED_MAX,
-};
+use crate::limits::{LATER_SEND_RETRY_AFTER, REPEAT_GRACE, STORED_IDS_REMEMBERED_MAX};
+
+/// Maximum number of recipients for which the device still has to repeat a refused send.
+const REFUSED_RECIPIENTS_MAX: usize = 1_024;
 
 /// A refused send that the device must repeat before any other send to the same recipient.
 #[derive(Debug)]

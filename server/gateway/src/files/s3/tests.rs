@@ -116,7 +116,8 @@ impl TestBucket {
 
     async fn start(s3: FakeS3) -> Self {
         Self::start_with(s3, "secret\n", |config, file, _| {
-            (config.s3_access_key_id, config.s3_secret_file) = ("id".into(), Some(file));
+            config.s3_access_key_id = "id".into();
+            config.s3_secret_file = Some(file);
         })
         .await
     }
@@ -197,7 +198,8 @@ async fn rotated_credentials_are_used_at_once_and_a_half_written_file_is_not() {
 #[tokio::test]
 async fn a_web_identity_is_exchanged_at_the_configured_service() {
     let test = TestBucket::start_with(FakeS3::default(), "start", |config, file, url| {
-        (config.s3_web_identity_file, config.s3_sts_url) = (Some(file), Some(url));
+        config.s3_web_identity_file = Some(file);
+        config.s3_sts_url = Some(url);
         config.s3_role_arn = "role".into();
     })
     .await;

@@ -4,6 +4,7 @@
 use std::{
     io::{self, ErrorKind},
     sync::Arc,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -17,7 +18,10 @@ use object_store::{
 };
 use switchboard_process::http_client::HttpClient;
 
-use crate::limits::{S3_RESPONSE_BYTES_MAX, S3_TIMEOUT};
+const S3_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Maximum size of a response from S3. The largest responses are pages of listings.
+const S3_RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 /// An answer that waiting does not change. `object_store` would hide its status in a generic error.
 #[derive(Debug, thiserror::Error)]
@@ -55,7 +59,9 @@ impl HttpService for S3Transport {
             HttpError::new(HttpErrorKind::Interrupted, io::Error::from(ErrorKind::UnexpectedEof))
         };
         let mut body = body.ok_or_else(cut_off)?;
-        if let Some(range) = range.filter(|_| head.status == StatusCode::OK) {
+        if let Some(range) = range
+            && head.status == StatusCode::OK
+        {
             body = cut_range(&mut head, &body, range.to_str().unwrap_or_default());
         }
         if head.status == StatusCode::RANGE_NOT_SATISFIABLE {

@@ -121,7 +121,7 @@ async fn a_gateway_with_another_storage_or_a_broken_one_has_an_alarm() {
     assert!(client.alarms().list()[0].contains("give all gateways the same directory"));
 
     // The operator has moved all gateways to the other directory.
-    cluster.files.delete_value(ownership::witness_key()).await.unwrap();
+    cluster.files.delete_value(deletion::witness_key()).await.unwrap();
     assert!(other.check().await && client.alarms().list().is_empty());
 
     other.note_failure(&io::Error::from(ErrorKind::ReadOnlyFilesystem).into());

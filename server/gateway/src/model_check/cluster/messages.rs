@@ -192,8 +192,8 @@ impl ClusterModel<'_> {
     fn store_receipts(&mut self, connection: usize, id: u64, batch: &ReceiptBatch) {
         for message_id in &batch.message_ids {
             let enqueue = Enqueue {
-                to_user: batch.to.0.clone(),
-                to_device: u16::try_from(batch.to.1).expect("a device id"),
+                to_user: batch.to_user.clone(),
+                to_device: u16::try_from(batch.to_device).expect("a device id"),
                 message_id: *message_id,
                 from: self.bob.clone(),
                 ttl_ms: 0,

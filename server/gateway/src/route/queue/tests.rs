@@ -246,7 +246,8 @@ fn each_receipt_of_a_batch_counts_against_the_window() {
     complete_all(&mut queue, &RouteRequest::default(), 128);
     for id in 0..3 {
         let receipts = ReceiptBatch {
-            to: ("bob".into(), 1),
+            to_user: "bob".into(),
+            to_device: 1,
             state: v1::receipt::State::Read,
             message_ids: vec![[0; 16]; 64],
             at_ms: 0,
