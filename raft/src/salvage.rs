@@ -130,7 +130,7 @@ pub fn salvage(
         made_by: format!("switchboard {}, from stopped nodes", env!("CARGO_PKG_VERSION")),
     };
     let groups = found.iter().map(|(_, group, _)| *group).chain([META_GROUP]);
-    let cell_groups = Vec::from_iter(groups.filter(|_| meta.cells().is_some()));
+    let cell_groups = if meta.cells().is_some() { groups.collect() } else { Vec::new() };
     let mut writer = BackupWriter::with_groups(out, &manifest, &cell_groups)?;
     let mut last_writes_ms = BTreeMap::new();
     for (shard, group, source) in found {

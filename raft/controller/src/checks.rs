@@ -98,8 +98,10 @@ pub fn check_majorities(view: &PlacementView, moves: &[ReplicaMove]) -> Result<(
 /// Refuses moves to nodes that lack the room. A move to a failed node passes, because it waits.
 pub fn check_room(view: &PlacementView, moves: &[ReplicaMove]) -> Result<(), PlacementError> {
     check_each_move(view, moves, |layout, ReplicaMove { shard, to, .. }| {
-        let shortage = layout.find_shortage(shard, to).filter(|_| view.is_sound(to));
-        shortage.map_or(Ok(()), |shortage| Err(PlacementError::NoRoom(shortage)))
+        match layout.find_shortage(shard, to) {
+            Some(shortage) if view.is_sound(to) => Err(PlacementError::NoRoom(shortage)),
+            _ => Ok(()),
+        }
     })
 }
 

@@ -166,7 +166,10 @@ impl Controller {
         let groups = self.node.shard_table();
         for (shard, group) in (0..).zip(groups.iter()) {
             let is_unknown = self.read_meta(|meta| meta.placement().replicas(shard).is_none());
-            let Some(group) = group.as_ref().filter(|_| is_unknown) else { continue };
+            if !is_unknown {
+                continue;
+            }
+            let Some(group) = group else { continue };
             let replicas = group.status().voters;
             if !replicas.is_empty() {
                 let command = Command::SetPlacement(SetPlacement { shard, replicas });

@@ -163,8 +163,14 @@ fn choose_action(
 fn choose_removal_action(view: &PlacementView, removal: ReplicaMove) -> MoveAction {
     let others = apply_move(&view.shards[&removal.shard].replicas, removal);
     let is_needed = others.len() >= REPLICAS_PER_SHARD && !view.is_surplus(removal.from, &others);
-    let undo = others.iter().find_map(|node| Some(MoveAction::Undo(*node, view.fault(*node)?)));
-    undo.filter(|_| is_needed).unwrap_or(MoveAction::Advance)
+    if is_needed {
+        for &node in &others {
+            if let Some(fault) = view.fault(node) {
+                return MoveAction::Undo(node, fault);
+            }
+        }
+    }
+    MoveAction::Advance
 }
 
 /// Names the recorded moves that neither end nor are undone by themselves.

@@ -160,15 +160,17 @@ impl<'a> ReplicaLayout<'a> {
     /// The zone that gets most replicas of a shard through this move.
     pub(crate) fn find_new_majority_zone(&self, moved: ReplicaMove) -> Option<&'a str> {
         let had_none = self.view.majority_zone(self.nodes_of(moved.shard)).is_none();
-        self.view.majority_zone(&self.nodes_after(moved)).filter(|_| had_none)
+        if had_none { self.view.majority_zone(&self.nodes_after(moved)) } else { None }
     }
 
     /// Refuses a move that gives one zone a majority, if a move to another member would not. Missing
     /// copies come first, so only the move of a sound replica is refused.
     pub(crate) fn check_zones(&self, moved: ReplicaMove) -> Result<(), PlacementError> {
         let ReplicaMove { shard, from, .. } = moved;
-        let zone = self.find_new_majority_zone(moved).filter(|_| self.view.is_sound(from));
-        let Some(zone) = zone else { return Ok(()) };
+        let Some(zone) = self.find_new_majority_zone(moved) else { return Ok(()) };
+        if !self.view.is_sound(from) {
+            return Ok(());
+        }
         let mut others = self.rank_moves(shard, from).into_iter();
         match others.find(|other| self.find_new_majority_zone(*other).is_none()) {
             Some(other) => {

@@ -191,9 +191,11 @@ mod tests {
                 let chosen = choose(&[0, 1, 2]);
                 assert_eq!(choose(&chosen), chosen, "layout {layout} of {count}");
                 let zones: BTreeSet<_> = nodes().map(zone).collect();
-                for lost in zones.iter().filter(|_| zones.len() == 3) {
-                    let left = chosen.iter().filter(|it| zone(**it) != *lost).count();
-                    assert!(left * 2 > chosen.len(), "layout {layout} of {count}: {chosen:?}");
+                if zones.len() == 3 {
+                    for lost in &zones {
+                        let left = chosen.iter().filter(|it| zone(**it) != *lost).count();
+                        assert!(left * 2 > chosen.len(), "layout {layout} of {count}: {chosen:?}");
+                    }
                 }
             }
         }

@@ -155,8 +155,10 @@ impl<'a> LostShards<'a> {
         };
         let mut voters = BTreeSet::from([self.local.id()]);
         let (format, ranked) = self.groups.read_meta(|meta| (meta.format(), rank_nodes(meta)));
-        let others = ranked.into_iter().filter(|_| FormatFeature::CellRemoval.is_in(format));
-        let others: Vec<_> = others.filter(|it| *it != self.local.id()).collect();
+        let mut others = Vec::new();
+        if FormatFeature::CellRemoval.is_in(format) {
+            others.extend(ranked.into_iter().filter(|node| *node != self.local.id()));
+        }
         // An empty request shows which nodes answer.
         let answers = join_all(others.iter().map(|node| self.request_replicas(*node, &[]))).await;
         let working = others.iter().zip(answers).filter(|(_, answer)| answer.is_ok());

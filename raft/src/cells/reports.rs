@@ -120,7 +120,7 @@ impl CellReporter {
     ) -> Result<CellReport, CellError> {
         let map = self.map.get()?;
         let gateways = self.groups.read_meta(|meta| meta.own_gateways());
-        let arrival = map.arrival.clone().filter(|_| needs_stage(&map));
+        let arrival = if needs_stage(&map) { map.arrival.clone() } else { None };
         let mut report = CellReport { map, gateways, ..CellReport::default() };
         self.groups.read_meta(|meta| {
             report.is_waiting = self.groups.is_waiting_for_cells(meta);

@@ -68,7 +68,7 @@ impl<'a> CellResumption<'a> {
             )));
         }
         let CellSurvey { reports, failures } = self.survey(before.clone(), addresses).await?;
-        if let Some(error) = failures.first().filter(|_| !force) {
+        if !force && let Some(error) = failures.first() {
             return Err(Refused(format!(
                 "{error}; that cell may know other owners of the shards of {name}. Repeat the \
                  command when it is back; {ADDRESS_HELP}. {RESUME_HELP}"

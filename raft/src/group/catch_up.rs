@@ -14,16 +14,22 @@ impl Group {
     #[must_use]
     pub fn catch_ups(&self) -> Vec<CatchUpProgress> {
         let status = self.status();
-        let describe = |&(node, matched): &(NodeId, Option<LogId>)| {
-            let last = status.last_index.unwrap_or(0);
+        let last = status.last_index.unwrap_or(0);
+        let mut followers = Vec::new();
+        for &(node, matched) in &status.replication {
+            if node == self.node_id || !self.transport.can_reach(node) {
+                continue;
+            }
             let entries_behind = last.saturating_sub(matched.map_or(0, |at| at.index));
             let lags = matched.is_some() && entries_behind >= CATCH_UP_REPORTED_ENTRIES_MIN;
-            let progress = self.catch_ups.progress_of(node).filter(|_| entries_behind > 0);
-            let progress = progress.or_else(|| lags.then(CatchUpProgress::default))?;
-            Some(CatchUpProgress { node, entries_behind, ..progress })
-        };
-        let followers = status.replication.iter().filter(|(node, _)| *node != self.node_id);
-        followers.filter(|(node, _)| self.transport.can_reach(*node)).filter_map(describe).collect()
+            let progress = match self.catch_ups.progress_of(node) {
+                Some(progress) if entries_behind > 0 => progress,
+                _ if lags => CatchUpProgress::default(),
+                _ => continue,
+            };
+            followers.push(CatchUpProgress { node, entries_behind, ..progress });
+        }
+        followers
     }
 
     /// Decides for which followers the log is kept further. `log_bytes_max` is the usual limit of the

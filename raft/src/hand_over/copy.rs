@@ -182,8 +182,12 @@ impl CopyInstaller {
 /// Lets the log start after the snapshot.
 pub(super) fn begin_log(log: &Log, copy: &Shard) -> Result<(), AppendError> {
     let group = copy.group();
-    let upto = copy.applied().filter(|_| log.group_state(group).last.is_none());
-    upto.map_or(Ok(()), |upto| log.append_wait(vec![Record::Purge { group, upto }]))
+    if let Some(upto) = copy.applied()
+        && log.group_state(group).last.is_none()
+    {
+        log.append_wait(vec![Record::Purge { group, upto }])?;
+    }
+    Ok(())
 }
 
 pub(super) fn is_copying(copy: &Shard) -> bool {
@@ -223,7 +227,10 @@ pub(super) fn apply_entries(
             break;
         }
     }
-    let Some(log_id) = copy.applied().filter(|_| !records.is_empty()) else { return Ok(()) };
+    if records.is_empty() {
+        return Ok(());
+    }
+    let Some(log_id) = copy.applied() else { return Ok(()) };
     records.push(Record::Committed { group, log_id });
     Ok(log.append_wait(records)?)
 }

@@ -103,8 +103,10 @@ impl HealthMonitor {
         if self.disk.has_stalled_recently(now) {
             let is_alone = groups.iter().any(|group| group.health().is_stalled_alone());
             let sickness = Sickness::DiskStalled { is_alone };
-            // Its duration is that of the present stall, because a long one ends the service.
-            if let Some(found_at) = self.found_at.get_mut(&sickness).filter(|_| !view.is_stalled) {
+            // The finding lasts as long as the present stall, because a long stall ends the service.
+            if !view.is_stalled
+                && let Some(found_at) = self.found_at.get_mut(&sickness)
+            {
                 *found_at = now;
             }
             found.push(sickness);

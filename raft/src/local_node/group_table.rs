@@ -125,11 +125,14 @@ impl GroupTable {
             let is_waiting = self.is_waiting_for_cells(meta);
             for (shard, id) in meta.shard_groups().filter(|it| !is_waiting && meta.serves(it.0)) {
                 by_shard.resize(shard as usize, None);
-                let predecessor = by_shard.last().filter(|_| meta.is_pending_successor(id));
-                let replica = groups.by_id.get(&id).cloned().or_else(|| predecessor?.clone());
+                let mut replica = groups.by_id.get(&id).cloned();
+                if replica.is_none() && meta.is_pending_successor(id) {
+                    // The predecessor is the shard before.
+                    replica = by_shard.last().cloned().flatten();
+                }
                 // A replica that has moved away may stay on the disk for long, and gets no entries.
                 let is_placed = meta.placement().may_have_replica(shard, self.meta.node_id());
-                by_shard.push(replica.filter(|_| is_placed));
+                by_shard.push(if is_placed { replica } else { None });
             }
             by_shard.resize(meta.shards() as usize, None);
         });

@@ -200,7 +200,7 @@ impl CatchUps {
     pub(crate) fn purge_bound(&self) -> Option<Option<LogId>> {
         let followers = self.0.lock();
         let kept = followers.values().filter(|it| it.may_keep_log);
-        kept.map(|it| it.matched.filter(|_| it.phase == CatchUpPhase::Log)).min()
+        kept.map(|it| if it.phase == CatchUpPhase::Log { it.matched } else { None }).min()
     }
 
     /// The progress of a follower's snapshot, if it has needed one.

@@ -228,8 +228,10 @@ impl<S: EntrySink> EntryFiller<S> {
         let can_stamp = self.proposer.wait_for_clocks(&self.sink).await;
         let usage = self.proposer.usage();
         let answered = if self.proposer.overlap().is_active() { self.last_commands } else { 0 };
-        let share = choose_share(usage.commands, answered).filter(|_| self.may_divide());
-        let mut later = share.map(|it| split_off_after(&mut self.taken, it)).unwrap_or_default();
+        let mut later = match choose_share(usage.commands, answered) {
+            Some(share) if self.may_divide() => split_off_after(&mut self.taken, share),
+            _ => VecDeque::new(),
+        };
         let stamp_ms = if can_stamp { self.stamp(first_expiry_ms) } else { 0 };
         let builder = EntryBuilder::with_capacity(stamp_ms, ENTRY_HEAD_BYTES + usage.bytes);
         let (entry, removed) =

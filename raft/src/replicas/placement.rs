@@ -201,7 +201,8 @@ impl PlacementFollower {
     async fn stop_and_drop_replica(&self, id: GroupId) -> bool {
         debug_assert_ne!(id, META_GROUP, "every node replicates the meta group");
         let writer = self.groups.lock().await;
-        let (node_id, Some(group)) = (self.local.id(), self.groups.get(id)) else { return false };
+        let node_id = self.local.id();
+        let Some(group) = self.groups.get(id) else { return false };
         if group.health().awaits_set_aside() {
             return false;
         }

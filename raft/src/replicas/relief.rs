@@ -47,6 +47,8 @@ fn choose_relief(group: &Group, view: &HealthView) -> Option<NodeId> {
         let is_near = progress.is_near(RELIEF_ENTRIES_BEHIND_MAX);
         is_near.then_some((handicap, Reverse(progress.matched), voter))
     };
-    let candidates = voters.iter().copied().filter(|_| group.has_recent_quorum());
-    candidates.filter_map(rate).min().map(|(.., voter)| voter)
+    if !group.has_recent_quorum() {
+        return None;
+    }
+    voters.iter().copied().filter_map(rate).min().map(|(.., voter)| voter)
 }

@@ -73,7 +73,7 @@ impl SalvageSource {
             let mark = NewReplicaMark::open(self.files.clone(), &self.dir, group);
             let is_new = mark.map_err(|error| self.to_error(group, error))?.is_set();
             let state = log.group_state(group);
-            if let Some(last) = state.last.max(state.checkpoint).filter(|_| !is_new) {
+            if !is_new && let Some(last) = state.last.max(state.checkpoint) {
                 self.last_entries.insert(group, last);
             }
         }

@@ -129,7 +129,10 @@ impl ClusterClocks {
         let known = counted.filter_map(|(_, reading)| (*reading)?.unix_ms_at(now));
         let mut clocks: SmallVec<[u64; 8]> = std::iter::once(own_ms).chain(known).collect();
         clocks.sort_unstable();
-        let majority_ms = *clocks.get(nodes / 2).filter(|_| nodes > 0)?;
+        if nodes == 0 {
+            return None;
+        }
+        let majority_ms = *clocks.get(nodes / 2)?;
         let unix_ms = clocks[(clocks.len() - 1) / 2];
 
         let mut agreeing = 0;

@@ -107,8 +107,13 @@ impl LogTime {
         } else if let Some(correction) = reading.correction {
             self.unlogged_offset_ms.store(correction.offset_ms, Ordering::Relaxed);
         }
-        let correction = reading.correction.filter(|_| can_correct).map(Command::CorrectDate);
-        correction.or(reading.has_leapt.then_some(Command::Tick)).filter(|_| is_leader)
+        if !is_leader {
+            return None;
+        }
+        match reading.correction {
+            Some(correction) if can_correct => Some(Command::CorrectDate(correction)),
+            _ => reading.has_leapt.then_some(Command::Tick),
+        }
     }
 
     /// Turns absolute expiries into log time while the group cannot correct its date.

@@ -165,13 +165,13 @@ impl HttpClient {
 #[must_use]
 pub fn describe_status<B>(response: &Response<B>) -> String {
     let status = response.status();
-    match location(response).filter(|_| status.is_redirection()) {
-        Some(target) => {
+    match location(response) {
+        Some(target) if status.is_redirection() => {
             // The query of a redirect may repeat that of the request.
             let target = hide_secrets(target.split('?').next().unwrap_or_default());
             format!("{status}, a redirect to {target} that is not followed")
         }
-        None => status.to_string(),
+        _ => status.to_string(),
     }
 }
 

@@ -187,7 +187,12 @@ fn random_cluster(random: &mut Random) -> PlacementView {
     }
     for shard in view.shards.values_mut() {
         shard.size.values = random.below(10);
-        shard.replicas = (1..=count).filter(|_| random.one_in(2)).take(4).collect();
+        shard.replicas.clear();
+        for node in 1..=count {
+            if shard.replicas.len() < 4 && random.one_in(2) {
+                shard.replicas.push(node);
+            }
+        }
         if shard.replicas.is_empty() {
             shard.replicas.push(1 + random.below(count));
         }

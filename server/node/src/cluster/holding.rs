@@ -270,9 +270,12 @@ impl<'a, C: LeaderCall> HeldCall<'a, C> {
             if shard.is_some_and(|shard| lost.contains(&shard)) {
                 continue;
             }
-            let ordered_shard = shard.filter(|_| self.call.is_ordered());
-            let ticket =
-                ordered_shard.map(|shard| self.holder.order.enter(shard, leaders.shard_count()));
+            let ticket = match shard {
+                Some(shard) if self.call.is_ordered() => {
+                    Some(self.holder.order.enter(shard, leaders.shard_count()))
+                }
+                _ => None,
+            };
             let mut part = ShardPart { shard, positions, ticket };
             let leader = leaders.leader_of(shard);
             if part.take_turn(leader) == Turn::Now {
@@ -310,7 +313,9 @@ impl<'a, C: LeaderCall> HeldCall<'a, C> {
                 schedule.wait().await;
             }
             if !schedule.has_time_left() {
-                if let Some(shard) = part.shard.filter(|_| self.hold_max == HOLD_MAX) {
+                if self.hold_max == HOLD_MAX
+                    && let Some(shard) = part.shard
+                {
                     self.holder.mark_shard_lost(shard);
                 }
                 return;
@@ -397,7 +402,10 @@ impl<'a, C: LeaderCall> HeldCall<'a, C> {
         let mut answer = self.call.ask(leader, items, waited);
         // Later calls wait behind an ordered one.
         let may_give_up = self.call.is_repeatable() || self.call.is_ordered();
-        let Some(node) = leader.filter(|_| may_give_up) else { return answer.await };
+        let node = match leader {
+            Some(node) if may_give_up => node,
+            _ => return answer.await,
+        };
         let mut was_succeeded = false;
         loop {
             if let Ok(outcomes) = timeout(SUCCESSOR_CHECK_INTERVAL, &mut answer).await {

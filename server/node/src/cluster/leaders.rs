@@ -139,7 +139,10 @@ impl Leaders {
         match self.replicas.shard_replica(shard) {
             Some(group) if self.is_in_transition(&group) => self.latest_leader(shard, &group),
             Some(group) => group.leader(),
-            None => self.table.get(shard).filter(|_| self.replicas.other_cell_of(shard).is_none()),
+            None => {
+                let reported = self.table.get(shard)?;
+                self.replicas.other_cell_of(shard).is_none().then_some(reported)
+            }
         }
     }
 

@@ -86,7 +86,7 @@ impl MemoryShares {
         });
         // If the settings differ, all leaders take the highest. A lower one still limits its node.
         let highest = limits.values().map(|limit| limit.bytes_max).max();
-        let cluster_limit = highest.filter(|_| is_configured && !all_groups.is_empty());
+        let cluster_limit = if is_configured && !all_groups.is_empty() { highest } else { None };
         let cluster = cluster_limit.map(|limit| (WHOLE_CLUSTER, limit, &all_groups));
         let usage_of = |group: &GroupId| usage.get(group).copied().unwrap_or_default();
         let mut totals = Vec::new();

@@ -310,12 +310,12 @@ impl Replicas {
 
     /// The owner of a shard, if that is another cell.
     pub fn other_cell_of(&self, shard: u32) -> Option<CellId> {
-        self.read_meta(|meta| {
+        let owner = self.read_meta(|meta| {
             let map = meta.cells().filter(|map| map.is_active())?;
             let owner = map.shards.get(shard as usize)?.cell;
             (owner != map.own && !map.cell(owner).is_removed).then_some(owner)
-        })
-        .filter(|_| !self.raft.is_waiting_for_cells())
+        })?;
+        if self.raft.is_waiting_for_cells() { None } else { Some(owner) }
     }
 
     /// The phase of this cell; `None` if the cluster is not a cell.

@@ -59,7 +59,8 @@ impl ShardMap {
     fn find_serving_leader(&self, shard: u32) -> Option<u64> {
         let is_cut_off =
             self.replicas.shard_replica(shard).is_some_and(|it| it.is_cut_off_leader());
-        self.leaders.leader_of(shard).filter(|_| !is_cut_off)
+        let leader = self.leaders.leader_of(shard);
+        if is_cut_off { None } else { leader }
     }
 
     /// Publishes every change of the shard map to its watchers.
@@ -124,7 +125,10 @@ pub fn node_infos(meta: &MetaState) -> Vec<v1::NodeInfo> {
 
 /// The other cells, with their shards and their URLs for devices.
 pub(super) fn list_routes(map: &CellMap) -> Vec<v1::CellRoute> {
-    let routes = map.others().filter(|_| map.is_active()).map(|(id, cell)| v1::CellRoute {
+    if !map.is_active() {
+        return Vec::new();
+    }
+    let routes = map.others().map(|(id, cell)| v1::CellRoute {
         name: cell.name.clone(),
         shards: list_shards_of(map, id),
         device_urls: cell.device_urls.clone(),

@@ -135,15 +135,17 @@ impl Watches {
                 continue;
             }
             let node = self.leaders.remote_shard_leader(shard, replica.as_deref());
-            let node = if named.is_empty() {
-                node.filter(|_| self.has_same_numbers(shard))
+            let node = if named.is_empty() { node } else { self.leaders.within_cell(node) };
+            let node = node.ok_or_else(|| errors::no_leader(shard))?;
+            let may_forward = if named.is_empty() {
+                self.has_same_numbers(shard)
             } else {
                 // A caller in another cell does not know where the replicas are.
-                self.leaders
-                    .within_cell(node)
-                    .filter(|_| replica.is_none() && self.replicas.is_cell())
+                replica.is_none() && self.replicas.is_cell()
             };
-            let node = node.ok_or_else(|| errors::no_leader(shard))?;
+            if !may_forward {
+                return Err(errors::no_leader(shard));
+            }
             remote.entry(node).or_insert_with(|| request.clone()).shards_mut().push(shard);
         }
         for (node, request) in remote {

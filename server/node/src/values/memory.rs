@@ -103,8 +103,8 @@ impl NodeValues {
     fn explain_memory_limit(&self) -> Option<String> {
         // The node that is exhausted explains the refusals that it causes.
         let refusal = *self.last_memory_refusal.lock();
-        let refusal = refusal.filter(|_| !self.memory.allowance().is_exhausted);
-        let state = if refusal.is_some_and(|at| at.elapsed() < VALUE_MEMORY_ALARM_TIME) {
+        let is_recent = refusal.is_some_and(|at| at.elapsed() < VALUE_MEMORY_ALARM_TIME);
+        let state = if is_recent && !self.memory.allowance().is_exhausted {
             "have reached `limits.value_memory_bytes_max`, and writes are refused"
         } else if self.memory.is_near_limit() {
             "have almost reached `limits.value_memory_bytes_max`"

@@ -303,7 +303,7 @@ impl ScannedReplica<'_> {
                     return Ok(hides_expired);
                 }
             }
-            let last = found.values.last().filter(|_| found.more);
+            let last = if found.more { found.values.last() } else { None };
             page.listing.next_after = last.map(|info| Bytes::copy_from_slice(info.key()));
             if found.more || scan.bucket.is_none() {
                 break;

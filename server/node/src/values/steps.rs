@@ -291,7 +291,7 @@ impl NodeValues {
         if !placement.has_executors && !self.replicas.is_cell() {
             return Err(errors::not_yet("this node has not heard of the cluster's format yet"));
         }
-        let decoder = self.step_decoder.get().filter(|_| placement.has_executors);
+        let decoder = if placement.has_executors { self.step_decoder.get() } else { None };
         let steps = decoder.and_then(|decode| decode(request.steps, placement));
         let steps = steps.ok_or_else(errors::unknown_peer_call)?;
         steps.charge_replies_to(&self.forwarded_steps);

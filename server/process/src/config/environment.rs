@@ -78,9 +78,11 @@ fn is_service_address(text: &str) -> bool {
 fn describe_unknown(name: &str, path: &[String], valid_keys: &Dict) -> String {
     let keys = schema::keys(valid_keys);
     let is_of_service = SERVICE_VARIABLE_PARTS.iter().any(|part| format!("{name}_").contains(part));
-    match schema::find_nearest(&path.join("."), &keys).filter(|_| !is_of_service) {
-        Some(nearest) => format!("{name} (did you mean {}?)", variable_name(nearest)),
-        None => name.to_owned(),
+    match schema::find_nearest(&path.join("."), &keys) {
+        Some(nearest) if !is_of_service => {
+            format!("{name} (did you mean {}?)", variable_name(nearest))
+        }
+        _ => name.to_owned(),
     }
 }
 

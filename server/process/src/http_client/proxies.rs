@@ -50,10 +50,10 @@ impl Proxies {
 
     pub(super) fn find(&self, uri: &Uri) -> Result<Option<Intercept>, InvalidProxy> {
         let variable = if is_tunneled(uri) { &self.https } else { &self.http };
-        let Some(ProxyVariable { name, matcher }) = variable.as_ref().filter(|_| !is_loopback(uri))
-        else {
+        let Some(ProxyVariable { name, matcher }) = variable else { return Ok(None) };
+        if is_loopback(uri) {
             return Ok(None);
-        };
+        }
         let invalid = || InvalidProxy(name.clone());
         match matcher.as_ref().ok_or_else(invalid)?.intercept(uri) {
             Some(proxy) if !matches!(proxy.uri().scheme_str(), Some("http" | "https")) => {
@@ -66,7 +66,11 @@ impl Proxies {
     /// The credentials for a proxy that forwards the request itself. A tunnel gets them when it is
     /// opened, because the requests in it go to the server.
     pub(super) fn forwarding_credentials(&self, uri: &Uri) -> Option<HeaderValue> {
-        self.find(uri).ok()?.filter(|_| !is_tunneled(uri))?.basic_auth().cloned()
+        if is_tunneled(uri) {
+            return None;
+        }
+        let proxy = self.find(uri).ok()??;
+        proxy.basic_auth().cloned()
     }
 }
 

@@ -151,7 +151,8 @@ pub struct IssuedCertificate {
 /// let dir = tempfile::tempdir()?;
 /// let authority = CertificateAuthority::create(dir.path(), "Example CA", 3_650)?;
 /// let hosts = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
-/// let (name, roles) = ("gateway-1".to_owned(), vec![CertificateRole::Gateway]);
+/// let name = "gateway-1".to_owned();
+/// let roles = vec![CertificateRole::Gateway];
 /// let request = CertificateRequest { name, roles, hosts, days: 90 };
 /// let (certificate, key) = authority.issue(&request)?.save(dir.path(), "gateway-1")?;
 /// assert!(certificate.ends_with("gateway-1.pem") && key.ends_with("gateway-1.key"));

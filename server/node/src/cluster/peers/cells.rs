@@ -79,7 +79,10 @@ impl PeerNodes {
     pub fn connect_cells(&self, map: &CellMap) {
         let mut table = self.cells.links.write();
         let mut before = std::mem::take(&mut *table);
-        for (id, cell) in map.others().filter(|_| map.is_active()) {
+        if !map.is_active() {
+            return;
+        }
+        for (id, cell) in map.others() {
             let is_same = |it: &Arc<CellLinks>| {
                 (it.cell.cluster_id, &it.cell.addresses) == (cell.cluster_id, &cell.addresses)
             };

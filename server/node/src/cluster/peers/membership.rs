@@ -165,7 +165,10 @@ impl Membership {
 fn parse_id(text: &str) -> Option<[u8; 16]> {
     // The digits are checked separately, because `from_str_radix` accepts a leading sign.
     let is_hex = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let number = u128::from_str_radix(text, 16).ok().filter(|_| is_hex)?;
+    if !is_hex {
+        return None;
+    }
+    let number = u128::from_str_radix(text, 16).ok()?;
     Some(number.to_be_bytes())
 }
 

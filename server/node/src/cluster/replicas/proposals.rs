@@ -199,9 +199,10 @@ impl<E: From<ProposalFailure> + Clone> BatchProposal<E> {
             let error = item.as_ref().err().cloned();
             replies.push(Err(error.unwrap_or_else(|| ProposalFailure::UNAVAILABLE.into())));
             let Ok(command) = item else { continue };
-            let Some(user) = replicas.route_command(&command).filter(|_| count > 0) else {
+            if count == 0 {
                 continue;
-            };
+            }
+            let Some(user) = replicas.route_command(&command) else { continue };
             // During a split, two shards have one group, and their commands keep their order.
             let Some(Some(group)) = shards.get(shard_of(user, count) as usize) else { continue };
             if let Err(failure) = admission.check(group, &command) {
@@ -314,12 +315,14 @@ impl<E: From<ProposalFailure> + Clone> BatchProposal<E> {
                 }
             }
         }
-        if let Some(started) = self.started.filter(|_| proposed_count > 0) {
+        if proposed_count > 0
+            && let Some(started) = self.started
+        {
             metrics::histogram!("switchboard_store_commit_seconds").record(started.elapsed());
         }
         self.activity.record(self.replies.iter().flatten(), self.started, Instant::now());
         // The call fails as a whole only if no proposal was accepted.
-        let refusal = self.refusal.filter(|_| rejected_count == proposed_count);
+        let refusal = if rejected_count == proposed_count { self.refusal } else { None };
         BatchReplies { replies: self.replies, refusal }
     }
 }
