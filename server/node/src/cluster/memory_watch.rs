@@ -269,7 +269,6 @@ impl MemoryWatch {
         let others = members.iter().map(|it| it.node_id).filter(|node| *node != own_id);
         let polls = others.map(|node| async move {
             let response = self.peers.forward(node, v1::MemoryRequest {});
-            // A node of an earlier release answers with an error.
             Some((node, timeout(limits::MEMORY_POLL_INTERVAL, response).await.ok()?.ok()?))
         });
         let responses = join_all(polls).await;

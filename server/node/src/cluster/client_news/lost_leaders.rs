@@ -13,13 +13,8 @@ use tokio::time::{sleep, timeout};
 use super::ClientNews;
 use crate::{
     cluster::leaders::Leaders,
-    errors,
     limits::{CLIENT_NEWS_TIMEOUT, PUBLISHER_CHECK_INTERVAL},
 };
-
-/// The run id assumed for a node before release 0.6.0, which has none. Such a node does not send
-/// the publications of steps as a leader, and does not notice a lost leader.
-const OLD_RELEASE_RUN_ID: u64 = 0;
 
 /// Notices a leader that has come and gone between two checks.
 #[derive(Default)]
@@ -50,27 +45,20 @@ impl ClientNews {
         statuses.map(|it| (it.group, it.leader.is_some().then_some(it.term))).collect()
     }
 
-    /// Polls the connected members, and returns those that run an old release.
-    async fn poll_members(&self) -> Vec<NodeId> {
+    /// Learns the channels that the connected members know.
+    async fn poll_members(&self) {
         let mut nodes = self.list_other_members();
         nodes.retain(|node| self.peers.is_connected(*node));
-        let run_ids = join_all(nodes.iter().map(|node| self.poll_node(*node))).await;
-        let answers = nodes.into_iter().zip(run_ids);
-        let old = answers.filter(|(_, run_id)| *run_id == Some(OLD_RELEASE_RUN_ID));
-        old.map(|(node, _)| node).collect()
+        join_all(nodes.into_iter().map(|node| self.poll_node(node))).await;
     }
 
     /// Returns the run id of a node that answers, and learns the channels that it knows.
     async fn poll_node(&self, node: NodeId) -> Option<u64> {
         // An item without news has no effect. An empty batch would wait for the node's queues.
         let asked = self.send_batch(node, vec![TellClientsRequest::default()]);
-        match timeout(CLIENT_NEWS_TIMEOUT, asked).await.ok()? {
-            Ok(answer) => {
-                self.step_channels.lock().add_all(&answer.step_channel_prefixes);
-                Some(answer.run_id)
-            }
-            Err(error) => errors::is_unknown_peer_call(&error).then_some(OLD_RELEASE_RUN_ID),
-        }
+        let answer = timeout(CLIENT_NEWS_TIMEOUT, asked).await.ok()?.ok()?;
+        self.step_channels.lock().add_all(&answer.step_channel_prefixes);
+        Some(answer.run_id)
     }
 
     /// Does not return.
@@ -101,14 +89,14 @@ impl ClientNews {
                 continue;
             }
             // The poll also brings the announcements that this node has missed.
-            let old_members = self.poll_members().await;
+            self.poll_members().await;
             // A channel that only `PUBLISH` uses has lost nothing, and closing would cause a gap.
             let channels = self.copy_step_channels();
             if !channels.as_slice().is_empty() {
                 port.close_subscribers_of(&channels);
                 let others = self.list_all_others().into_iter();
                 let cells = others.filter(|node| self.peers.is_other_cell(*node));
-                self.note_misses(cells.chain(old_members));
+                self.note_misses(cells);
             }
         }
     }

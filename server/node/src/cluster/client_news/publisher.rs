@@ -18,7 +18,6 @@ use tokio::{
 use tonic::Status;
 
 use super::{ClientNews, ask_nodes};
-use crate::errors;
 use crate::limits::{
     CLIENT_NEWS_TIMEOUT, PUBLICATION_BATCH_BYTES, PUBLICATION_QUEUE_BYTES_MAX,
     PUBLICATIONS_QUEUED_MAX,
@@ -237,16 +236,8 @@ impl ClientNews {
     ) -> Option<()> {
         while !rest.is_empty() {
             let items = rest.split_off(..count_in_batch(rest))?;
-            match self.send_batch(node, items.to_vec()).await {
-                Ok(answer) => counts.extend(answer.receivers),
-                // A release before 0.6.0 takes one publication at a time.
-                Err(error) if errors::is_unknown_peer_call(&error) => {
-                    for item in items {
-                        counts.push(self.tell_node(node, item.clone()).await?.receivers);
-                    }
-                }
-                Err(_) => return None,
-            }
+            let answer = self.send_batch(node, items.to_vec()).await.ok()?;
+            counts.extend(answer.receivers);
         }
         Some(())
     }

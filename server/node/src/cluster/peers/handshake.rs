@@ -2,7 +2,7 @@
 //! cluster and have the disks with which they joined it.
 
 use switchboard_api::v1::PeerHello;
-use switchboard_engine::{Formats, NodeInfo};
+use switchboard_engine::{FormatFeature, Formats, NodeInfo};
 use switchboard_raft::NodeId;
 
 use super::membership::Membership;
@@ -32,6 +32,11 @@ pub enum HandshakeError {
     )]
     Format { node: NodeId, active: u32, formats: Formats },
     #[error(
+        "node {node} runs a release before 0.6.0, which cannot share a cluster with this one: \
+         upgrade all nodes to 0.6.0 first"
+    )]
+    OldRelease { node: NodeId },
+    #[error(
         "node {node} has a different disk than when it joined: it has lost its votes and data, so \
          it must not vote. Start it on its old data directory. If that is permanently lost, run \
          `switchboard node add {node} ADDRESS --lost-disk` once, and wait for its readmission"
@@ -43,7 +48,7 @@ impl HandshakeError {
     /// The reason for `google.rpc.ErrorInfo`.
     pub fn reason(&self) -> &'static str {
         match self {
-            Self::Version { .. } => "PROTOCOL_VERSION",
+            Self::Version { .. } | Self::OldRelease { .. } => "PROTOCOL_VERSION",
             Self::NoCluster => "NO_CLUSTER",
             Self::OtherCluster => "OTHER_CLUSTER",
             Self::OtherNode { .. } => "OTHER_NODE",
@@ -109,6 +114,10 @@ pub(crate) fn check_hello(
     if !formats.reads(active_format) {
         return Err(HandshakeError::Format { node, active: active_format, formats });
     }
+    // Release 0.6.0 is the first that reads this format, and every later one sends a summary.
+    if hello.summary.is_none() && !FormatFeature::Intent.is_in(formats.newest) {
+        return Err(HandshakeError::OldRelease { node });
+    }
     Ok(())
 }
 
@@ -122,16 +131,31 @@ pub fn reported_formats(oldest: u32, newest: u32) -> Formats {
 mod tests {
     use super::*;
 
+    fn member(node_id: NodeId) -> NodeInfo {
+        NodeInfo { node_id, address: String::new(), disk_id: [node_id as u8; 16] }
+    }
+
+    fn three_members() -> Membership {
+        Membership { cluster_id: [7; 16], as_of: 0, members: (1..=3).map(member).collect() }
+    }
+
+    #[test]
+    fn a_node_before_release_0_6_0_is_refused() {
+        let membership = three_members();
+        let hello_with = |newest| {
+            build_hello(&membership, 1, [1; 16], Formats { oldest: 1, newest }, &member(2))
+        };
+        let check = |hello: &PeerHello| check_hello(hello, Some(&membership), 2, [2; 16], 7);
+        assert_eq!(check(&hello_with(7)), Err(HandshakeError::OldRelease { node: 1 }));
+        assert_eq!(check(&hello_with(8)), Ok(()), "0.6.0, before `cluster upgrade`");
+        let with_summary = PeerHello { summary: Some(Default::default()), ..hello_with(7) };
+        assert_eq!(check(&with_summary), Ok(()), "this release, with fewer formats");
+    }
+
     #[test]
     fn only_members_with_their_own_disks_are_accepted() {
-        let member = |node_id: NodeId| NodeInfo {
-            node_id,
-            address: String::new(),
-            disk_id: [node_id as u8; 16],
-        };
-        let members = (1..=3).map(member).collect();
-        let membership = Membership { cluster_id: [7; 16], as_of: 0, members };
-        let formats = Formats { oldest: 1, newest: 1 };
+        let membership = three_members();
+        let formats = Formats { oldest: 1, newest: 8 };
         let valid = build_hello(&membership, 1, [1; 16], formats, &member(2));
         let check = |hello: &PeerHello| check_hello(hello, Some(&membership), 2, [2; 16], 1);
         assert_eq!(check(&valid), Ok(()));
@@ -139,8 +163,8 @@ mod tests {
         assert_eq!(no_cluster, Err(HandshakeError::NoCluster));
         let wiped_here = check_hello(&valid, Some(&membership), 2, [9; 16], 1);
         assert_eq!(wiped_here, Err(HandshakeError::OtherDisk { node: 2 }));
-        let new_format = check_hello(&valid, Some(&membership), 2, [2; 16], 2);
-        assert_eq!(new_format, Err(HandshakeError::Format { node: 1, active: 2, formats }));
+        let new_format = check_hello(&valid, Some(&membership), 2, [2; 16], 9);
+        assert_eq!(new_format, Err(HandshakeError::Format { node: 1, active: 9, formats }));
         let new_protocol = PeerHello { protocol: 2, ..valid.clone() };
         assert_eq!(check(&new_protocol), Err(HandshakeError::Version { found: 2 }));
         let other_cluster = PeerHello { cluster_id: vec![8; 16].into(), ..valid.clone() };
