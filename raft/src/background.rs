@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use switchboard_engine::budget::BackgroundBudget;
+use switchboard_engine::limits::NODE_EXPIRY_TICKS;
+use switchboard_engine::{Command, FormatFeature, MetaState};
 use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
@@ -73,7 +75,7 @@ pub(crate) async fn propose_ticks(
     let mut with_backlog: Vec<Arc<Group>> = Vec::new();
     loop {
         let free_backlogs = async {
-            tasks::join_all(with_backlog.iter().map(|group| group.free_expired())).await;
+            tasks::join_all(with_backlog.iter().map(|group| free_expired(group))).await;
             std::future::pending().await
         };
         tokio::select! {
@@ -85,12 +87,42 @@ pub(crate) async fn propose_ticks(
         budget.refresh_load();
         with_backlog.clear();
         for group in groups.all() {
-            group.check_date();
+            check_date(&group);
             if group.tick_if_due() && group.shard().has_expiry_backlog(group.log_time_now_ms()) {
                 with_backlog.push(group);
             }
             // `tick_if_due` takes a while on a large shard, so yield between groups.
             tokio::task::yield_now().await;
         }
+    }
+}
+
+/// Frees a backlog of expired or flushed values, for as long as the replica leads, and no watcher
+/// on this node needs a break.
+async fn free_expired(group: &Group) {
+    while group.shard().may_free_backlog(group.log_time_now_ms()) {
+        // The watchers on other nodes cannot ask for a break, and could not keep up with larger pieces.
+        if !group.propose_pieces(vec![Command::Tick; NODE_EXPIRY_TICKS], 1).await {
+            return;
+        }
+    }
+    // The rest is too small for a backlog, and would wait for the next regular tick.
+    group.tick_if_due();
+}
+
+/// Compares the group's time with the clocks. A leader proposes a correction if one is due.
+fn check_date(group: &Group) {
+    let has_unapplied = group.log().group_state(group.id()).last > *group.watch_applied().borrow();
+    if has_unapplied && !group.log_time().is_settled() {
+        return;
+    }
+    // The meta group has its format in the meta state.
+    let format = group.shard().format().max(group.shard().meta(MetaState::format));
+    let due =
+        group.log_time().find_due_command(group.is_leader(), FormatFeature::Dates.is_in(format));
+    if let Some(command) = due {
+        tracing::info!(group = group.id(), ?command, "following the clocks");
+        // After a failure, the next check finds the command again.
+        drop(group.propose(vec![command]));
     }
 }

@@ -12,55 +12,73 @@
 //! guaranteed only on the leader of a group with one voter. In a larger group, other replicas can
 //! form the majority, so an entry may be committed and applied before this node has flushed it.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use futures::future::BoxFuture;
-use openraft::async_runtime::WatchReceiver;
-use openraft::errors::{Fatal, InitializeError, RaftError};
+use openraft::{
+    ServerState,
+    async_runtime::WatchReceiver,
+    errors::{Fatal, InitializeError, RaftError},
+};
 use parking_lot::Mutex;
-use switchboard_engine::log::Log;
-use switchboard_engine::{Command, GroupId, HandOverPhase, Shard};
-use tokio::runtime::Handle;
-use tokio::sync::watch;
-use tokio::task::JoinHandle;
-use tokio::time::Instant;
+use switchboard_engine::{
+    Command, GroupId, HandOverPhase, LogId, Shard, ValueKey, budget::Urgency, log::Log,
+};
+use tokio::{
+    runtime::Handle,
+    sync::{broadcast, watch},
+    task::{JoinHandle, yield_now},
+    time::{Instant, sleep, timeout},
+};
 use tokio_util::task::TaskTracker;
 
-use self::new_replica::NewReplicaMark;
-use self::status::GroupStatus;
-use crate::NodeId;
-use crate::admission::{DiskAdmission, may_use_reserve};
-use crate::disk_history::DiskHistory;
-use crate::error::{OverloadReason, Overloaded, ProposeError};
-use crate::executor::{ExecutorHandle, StepAnswer, StepRequest};
-use crate::limits::{DEFERRED_WAIT_MAX, OVERLOADED_RETRY_MAX};
-use crate::openraft::GroupRaft;
-use crate::openraft::apply_notifier::ApplyNotifier;
-use crate::openraft::catch_ups::CatchUps;
-use crate::openraft::election_pause::ElectionPause;
-use crate::openraft::transport::Transport;
-use crate::openraft::types::TypeConfig;
-use crate::propose::proposer::Proposer;
-use crate::propose::queue::QueueUsage;
-use crate::propose::replies::PendingReplies;
-use crate::read::barrier::ReadBarrier;
-use crate::read::staleness::FollowerFreshness;
-use crate::replica_health::ReplicaHealth;
+use self::{
+    checkpoint::{last_checkpoint, purge_log, take_checkpoint_and_purge},
+    new_replica::NewReplicaMark,
+    status::GroupStatus,
+};
+use crate::{
+    NodeId,
+    admission::{DiskAdmission, DiskState, may_use_reserve},
+    disk_history::DiskHistory,
+    error::{BarrierError, OverloadReason, Overloaded, ProposeError, WaitError},
+    executor::{ExecutorHandle, StepAnswer, StepRequest},
+    limits::{
+        BEHIND_AFTER_MS, DEFERRED_WAIT_MAX, GROUP_STOP_WAIT_MAX, HAND_OVER_STALENESS_MS_MAX,
+        OVERLOADED_RETRY_MAX, QUORUM_RECENT_MAX,
+    },
+    openraft::{
+        GroupRaft,
+        apply_notifier::{AppliedEntry, ApplyNotifier},
+        catch_ups::CatchUps,
+        election_pause::ElectionPause,
+        transport::Transport,
+        types::TypeConfig,
+    },
+    planted_bugs,
+    propose::{proposer::Proposer, queue::QueueUsage, replies::PendingReplies},
+    read::{
+        barrier::{Consistency, ReadBarrier},
+        staleness::{FollowerFreshness, Staleness},
+    },
+    replica_health::ReplicaHealth,
+    tasks,
+    time::{log_time::LogTime, micro_clock::to_unix_us},
+};
 
-mod background_work;
-mod catch_up;
 pub(crate) mod checkpoint;
-mod health;
-pub(crate) mod lifecycle;
 pub(crate) mod membership;
 pub(crate) mod new_replica;
-mod reads;
 pub(crate) mod receive;
+pub(crate) mod start;
 pub(crate) mod status;
-mod time;
 mod transfer;
 
 /// A replica of one group.
@@ -116,6 +134,7 @@ impl std::fmt::Debug for Group {
     }
 }
 
+/// Proposals, roles and status.
 impl Group {
     /// The group's id. The meta group is 0.
     #[must_use]
@@ -290,6 +309,28 @@ impl Group {
         self.is_leaving.load(Ordering::Acquire)
     }
 
+    /// Stops the writer and the replica. Queued proposals and steps fail.
+    pub(crate) fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.proposer.close();
+            let writer_task = self.writer_task.lock().take();
+            if let Err(error) = self.raft.shutdown().await {
+                tracing::error!(group = self.id, %error, "group did not shut down cleanly");
+            }
+            if let Some(task) = writer_task
+                && let Err(error) = task.await
+            {
+                tracing::error!(group = self.id, %error, "writer did not shut down cleanly");
+            }
+            // openraft does not join the tasks that apply and replicate. Until they end, they keep
+            // the data directory locked.
+            self.log_users.close();
+            if timeout(GROUP_STOP_WAIT_MAX, self.log_users.wait()).await.is_err() {
+                tracing::debug!(group = self.id, "tasks of a stopped group are still running");
+            }
+        })
+    }
+
     /// The id of this node.
     pub(crate) fn node_id(&self) -> NodeId {
         self.node_id
@@ -331,4 +372,281 @@ impl Group {
     fn is_disk_full(&self) -> bool {
         self.admission.is_disk_full(&self.log)
     }
+}
+
+/// Reads: how fresh the state is, and when an entry is applied.
+impl Group {
+    /// Waits until a read of [`Self::shard`] is as fresh as required, and returns how stale it may
+    /// be. Concurrent calls share one check of leadership.
+    pub async fn barrier(&self, consistency: Consistency) -> Result<Staleness, BarrierError> {
+        match consistency {
+            Consistency::Local if !self.health.has_diverged() => return Ok(self.staleness()),
+            _ if self.is_withdrawn() => {
+                return Err(BarrierError::NotLeader { leader: self.leader() });
+            }
+            Consistency::Local => {}
+            Consistency::Lease if self.has_lease() => {}
+            Consistency::Lease => self.lease_barrier.wait().await?,
+            Consistency::Linearizable => self.read_index_barrier.wait().await?,
+        }
+        Ok(Staleness::fresh(self.shard.applied()))
+    }
+
+    /// Whether a read with [`Consistency::Lease`] can be answered at this moment, without waiting.
+    #[must_use]
+    pub fn has_lease(&self) -> bool {
+        !self.is_withdrawn() && self.raft.has_lease(&self.shard)
+    }
+
+    /// False once the group has handed this user or key over. Ask *after* a read.
+    #[must_use]
+    pub fn owns(&self, routing_key: &[u8]) -> bool {
+        self.shard.range().contains(routing_key) || planted_bugs::READ_AFTER_SEAL.is_planted()
+    }
+
+    /// False if the replica is empty, has diverged, or may have dropped the user after a hand-over.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_data_of(&self, user: &[u8]) -> bool {
+        // The answer to a write from just before a seal may still need the user's data.
+        let has_user = self.owns(user) || self.hand_over_phase() == Some(HandOverPhase::Sealed);
+        has_user && self.shard.applied().is_some() && !self.health.has_diverged()
+    }
+
+    /// Like [`Self::owns`], but knows the hash tags in the keys of values.
+    #[must_use]
+    pub fn owns_value(&self, key: &ValueKey) -> bool {
+        self.shard.owns_value(key) || planted_bugs::READ_AFTER_SEAL.is_planted()
+    }
+
+    /// How stale a read of this replica may be at this moment.
+    #[must_use]
+    pub fn staleness(&self) -> Staleness {
+        let applied = self.shard.applied();
+        // A replica that installs a snapshot is empty, however recently it was fresh.
+        let follower_age = applied.and_then(|at| self.freshness.age(at.index));
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let staleness = Staleness::of_replica(&metrics, applied, follower_age);
+        if metrics.state == ServerState::Leader && staleness.ms == Some(0) {
+            self.freshness.note_lead();
+        }
+        staleness
+    }
+
+    /// Whether this replica is recent enough to take part in a hand-over.
+    pub(crate) fn is_current(&self) -> bool {
+        let is_recent = self.staleness().ms.is_some_and(|ms| ms <= HAND_OVER_STALENESS_MS_MAX);
+        let is_usable = self.shard().is_initialized() && !self.is_withdrawn();
+        is_usable && (is_recent || self.status().voters == [self.node_id()])
+    }
+
+    /// Waits until the entry at `index` is applied on this node.
+    pub async fn wait_applied(&self, index: u64, deadline: Instant) -> Result<(), WaitError> {
+        let is_reached = |applied: &Option<LogId>| applied.is_some_and(|at| at.index >= index);
+        if is_reached(&self.shard.applied()) {
+            return Ok(());
+        }
+        let mut applied = self.notifier.watch_applied();
+        let reached = async {
+            while !is_reached(&applied.borrow_and_update()) {
+                tasks::changed(&mut applied).await.map_err(|_| WaitError::Stopped)?;
+            }
+            Ok(())
+        };
+        tokio::time::timeout_at(deadline, reached)
+            .await
+            .unwrap_or(Err(WaitError::Timeout { index }))
+    }
+
+    /// Returns a receiver for the log id of the last entry that is applied on this node.
+    #[must_use]
+    pub fn watch_applied(&self) -> watch::Receiver<Option<LogId>> {
+        self.notifier.watch_applied()
+    }
+
+    /// Subscribes to the command entries that this node applies from now on.
+    ///
+    /// A receiver that falls behind by more than [`crate::limits::APPLIED_EVENTS_MAX`] entries gets
+    /// an error that says how many entries it missed.
+    #[must_use]
+    pub fn applied_events(&self) -> broadcast::Receiver<Arc<AppliedEntry>> {
+        self.notifier.subscribe()
+    }
+}
+
+/// The time of the group.
+impl Group {
+    /// The timestamp that this node would write on an entry now.
+    /// `Shard::calendar` gives its date.
+    #[must_use]
+    pub fn log_time_now_ms(&self) -> u64 {
+        self.log_time().now_ms()
+    }
+
+    /// The group's current date, in Unix milliseconds.
+    #[must_use]
+    pub fn date_now_ms(&self) -> u64 {
+        self.shard.calendar().to_unix_ms(self.log_time_now_ms())
+    }
+
+    /// The group's current date, in Unix microseconds. No two calls on this replica get the same one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn take_date_us(&self) -> u64 {
+        to_unix_us(self.log_time().take_now_us(), self.shard.calendar().offset_ms())
+    }
+
+    /// Like [`Self::log_time_now_ms`], but `None` after a restart, until a majority's clocks are
+    /// known.
+    #[must_use]
+    pub fn known_time_ms(&self) -> Option<u64> {
+        self.log_time().can_stamp().then(|| self.log_time_now_ms())
+    }
+
+    pub(crate) fn log_time(&self) -> &LogTime {
+        &self.notifier.log_time
+    }
+
+    /// Proposes a tick if this replica leads and something in its shard is due to expire. Returns
+    /// whether it did.
+    pub(crate) fn tick_if_due(&self) -> bool {
+        // Only the leader calls `next_due_ms`, because it scans every bucket of the shard.
+        let is_due = || {
+            let due_ms = self.shard.next_due_ms();
+            due_ms.is_some_and(|due_ms| due_ms <= self.log_time_now_ms())
+        };
+        // The reply does not matter: the tick is repeated while anything expired remains.
+        self.is_leader() && is_due() && self.propose(vec![Command::Tick]).is_ok()
+    }
+}
+
+/// Health: whether the replica is well, and what it does otherwise.
+impl Group {
+    /// Whether this replica is too sick to answer, and leaves that to the others.
+    #[must_use]
+    pub fn is_withdrawn(&self) -> bool {
+        self.health.is_withdrawn()
+    }
+
+    /// Whether another replica may answer a read that has failed on this one's disk.
+    #[must_use]
+    pub fn may_get_stand_in(&self) -> bool {
+        self.health.may_get_stand_in(&self.raft.other_voters())
+    }
+
+    /// Whether this replica is damaged, or differs from those of the majority.
+    #[must_use]
+    pub fn is_wrong(&self) -> bool {
+        self.health.is_wrong()
+    }
+
+    pub(crate) fn health(&self) -> &ReplicaHealth {
+        &self.health
+    }
+
+    /// Unlike [`Self::voters`], this does not wait for a replica that hangs.
+    pub(crate) fn known_voters(&self) -> Vec<NodeId> {
+        self.raft.metrics().borrow_watched().membership_config.voter_ids().collect()
+    }
+
+    pub(crate) fn known_members(&self) -> Vec<NodeId> {
+        let metrics = self.raft.metrics();
+        metrics.borrow_watched().membership_config.nodes().map(|(node, ())| *node).collect()
+    }
+
+    /// A leader without a recent quorum does not know how far its followers have caught up.
+    pub(crate) fn has_recent_quorum(&self) -> bool {
+        let acked = self.raft.metrics().borrow_watched().last_quorum_acked;
+        acked.is_some_and(|acked| openraft::Instant::elapsed(&*acked) < QUORUM_RECENT_MAX)
+    }
+
+    pub(crate) fn is_behind(&self) -> bool {
+        self.is_new() || self.staleness().ms.is_none_or(|ms| ms > BEHIND_AFTER_MS)
+    }
+
+    /// The highest index that this replica has stored or applied.
+    pub(crate) fn last_index(&self) -> u64 {
+        let held = [self.log.group_state(self.id).last, self.shard.applied()];
+        held.iter().flatten().map(|at| at.index).max().unwrap_or(0)
+    }
+
+    /// Acts on a new judgement.
+    pub(crate) fn follow_health(&self, disk: DiskState, lacks_room: bool) {
+        self.admission.update(disk, lacks_room);
+        let is_frozen = self.health.is_frozen();
+        if self.was_frozen.swap(is_frozen, Ordering::Relaxed) != is_frozen {
+            self.allow_elections();
+        }
+        let is_withdrawn = self.is_withdrawn();
+        if self.was_withdrawn.swap(is_withdrawn, Ordering::Relaxed) != is_withdrawn {
+            self.role_changes.send_replace(());
+        }
+    }
+}
+
+/// Checkpoints, and background work in pieces of the node's budget.
+impl Group {
+    /// Takes a checkpoint now and purges the log up to it. If other nodes have replicas, purges the
+    /// log only up to the previous checkpoint.
+    ///
+    /// Returns false if this failed. The error is logged, and the group continues.
+    pub async fn checkpoint(self: &Arc<Self>) -> bool {
+        take_checkpoint_and_purge(self, false).await.is_some()
+    }
+
+    /// Makes new replicas start from a snapshot, if they would otherwise replay more than
+    /// `replay_bytes_max` of log. A snapshot is sent at a bounded rate and installed off the event
+    /// loop, and lacks the messages that were acknowledged. If this fails, they get the log.
+    pub async fn limit_replay(self: &Arc<Self>, replay_bytes_max: u64) {
+        let log = self.log();
+        let id = self.id();
+        let state = log.group_state(id);
+        if state.purged.is_some() || log.retained_bytes(id) <= replay_bytes_max {
+            return;
+        }
+        if last_checkpoint(self).is_none() {
+            self.checkpoint().await;
+        }
+        // openraft sends a snapshot if any entry is missing. The others stay for lagging followers.
+        if let Some(at) = last_checkpoint(self) {
+            purge_log(self, at, state.first.and_then(|first| log.log_id_at(id, first))).await;
+        }
+    }
+
+    /// Commits commands that count for `pieces` of work, and then pauses. Returns false on failure.
+    pub(crate) async fn propose_pieces(&self, commands: Vec<Command>, pieces: u32) -> bool {
+        let began_at = Instant::now();
+        let Ok(replies) = self.propose(commands) else { return false };
+        let is_committed = replies.await.is_ok();
+        let each = began_at.elapsed() / pieces;
+        let pauses = (0..pieces).map(|_| self.log.budget().charge(Urgency::Normal, each));
+        // Each pause ends after those before it.
+        pause(pauses.max().unwrap_or_default()).await;
+        is_committed
+    }
+
+    /// Moves all values to new allocations; see `Shard::defragment_values`.
+    ///
+    /// It runs on the replica's event loop in short steps, because an allocator frees a page sooner
+    /// for the thread that has filled it.
+    pub async fn defragment_values(&self) {
+        let shard = Arc::downgrade(&self.shard);
+        let budget = self.log.budget().clone();
+        let steps = self.runtime.spawn(async move {
+            let mut next = Some(0);
+            while let Some(cursor) = next {
+                let began_at = Instant::now();
+                next = shard.upgrade().and_then(|it| it.defragment_values(cursor));
+                pause(budget.charge(Urgency::Normal, began_at.elapsed())).await;
+            }
+        });
+        // The task fails only if its runtime ends.
+        drop(steps.await);
+    }
+}
+
+/// Tokio rounds each sleep up to a millisecond, also one of no length.
+async fn pause(duration: Duration) {
+    if duration.is_zero() { yield_now().await } else { sleep(duration).await }
 }

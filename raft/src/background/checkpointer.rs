@@ -29,7 +29,8 @@ use tokio_util::sync::CancellationToken;
 use super::compactor::Compactor;
 use crate::group::Group;
 use crate::group::checkpoint::{
-    PurgeExtent, ReplicaRank, last_checkpoint, rank_replica, take_checkpoint_and_purge,
+    PurgeExtent, ReplicaRank, last_checkpoint, must_keep_log, rank_replica, review_catch_ups,
+    take_checkpoint_and_purge,
 };
 use crate::limits::{CHECKPOINT_INTERVAL, CHECKPOINT_STRETCH_MAX, LOG_BYTES_PER_CHECKPOINT_BYTE};
 use crate::local_node::GroupTable;
@@ -149,7 +150,7 @@ impl Checkpointer {
                 _ = interval.tick() => {}
             }
             for group in self.groups.all() {
-                group.review_catch_ups(self.policy.log_bytes).await;
+                review_catch_ups(&group, self.policy.log_bytes).await;
             }
             if compactor.step().await {
                 interval.reset_after(CHECKPOINT_INTERVAL / 10);
@@ -186,7 +187,7 @@ impl Checkpointer {
             let checkpoint = last_checkpoint(group);
             let can_free = group.shard().applied() > checkpoint
                 || log.group_state(group.id()).purged < checkpoint;
-            if can_free && !group.must_keep_log() {
+            if can_free && !must_keep_log(group) {
                 let last_checkpoint_bytes = match stats.space.level {
                     SpaceLevel::Ample => group.shard().checkpoint_file_bytes(),
                     SpaceLevel::Reserve | SpaceLevel::Full => 0,

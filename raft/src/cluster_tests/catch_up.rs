@@ -10,7 +10,7 @@ use super::network::TestNetwork;
 use super::{LocalCluster, assert_replicas_agree, wait_until};
 use crate::NodeId;
 use crate::group::Group;
-use crate::group::checkpoint::{compact_and_purge, take_checkpoint_and_purge};
+use crate::group::checkpoint::{compact_and_purge, must_keep_log, take_checkpoint_and_purge};
 use crate::limits::CATCH_UP_ABSENCE_MAX;
 use crate::openraft::catch_ups::CatchUpPhase;
 
@@ -60,7 +60,7 @@ async fn one_snapshot_is_enough_however_many_checkpoints_are_due_meanwhile() {
     assert!(progress.snapshot_bytes > 0 && progress.entries_behind >= 20, "{progress:?}");
 
     cluster.network.hold_snapshots(false);
-    wait_until("the log is released", || !leader.must_keep_log()).await;
+    wait_until("the log is released", || !must_keep_log(&leader)).await;
     assert_replicas_agree(&cluster.nodes, GROUP).await;
     assert_eq!(cluster.network.snapshots_sent().len(), 1);
     sleep(Duration::from_secs(2)).await;

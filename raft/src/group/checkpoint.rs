@@ -1,4 +1,5 @@
-//! Takes a checkpoint of a group, and purges the group's log.
+//! Takes a checkpoint of a group, and purges the group's log. A leader keeps the log that followers
+//! need to catch up.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,12 +7,13 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use openraft::RaftMetrics;
 use openraft::async_runtime::WatchReceiver;
-use switchboard_engine::log::Record;
-use switchboard_engine::{CheckpointError, LogId};
+use switchboard_engine::log::{Record, SpaceLevel};
+use switchboard_engine::{CheckpointError, HandOverPhase, LogId};
 use tokio::time::{Instant, sleep};
 
 use super::Group;
 use crate::limits::CHECKPOINT_NOTE_WAIT_MAX;
+use crate::openraft::catch_ups::{FollowerSample, LogSample};
 use crate::openraft::convert::to_engine;
 use crate::openraft::snapshot::delete_files;
 use crate::openraft::types::TypeConfig;
@@ -71,7 +73,7 @@ pub(crate) fn take_checkpoint_and_purge(
 /// Compacts the group's files, and purges its log up to `last`. Returns whether both are complete.
 pub(crate) fn compact_and_purge(group: &Group, last: Option<LogId>) -> BoxFuture<'_, bool> {
     Box::pin(async move {
-        if group.must_keep_log() {
+        if must_keep_log(group) {
             return false;
         }
         let shard = group.shard().clone();
@@ -88,35 +90,6 @@ pub(crate) fn compact_and_purge(group: &Group, last: Option<LogId>) -> BoxFuture
         let Some(at) = last_checkpoint(group) else { return is_compacted };
         purge_log(group, at, last.min(Some(at))).await.is_some() && is_compacted
     })
-}
-
-impl Group {
-    /// Takes a checkpoint now and purges the log up to it. If other nodes have replicas, purges the
-    /// log only up to the previous checkpoint.
-    ///
-    /// Returns false if this failed. The error is logged, and the group continues.
-    pub async fn checkpoint(self: &Arc<Self>) -> bool {
-        take_checkpoint_and_purge(self, false).await.is_some()
-    }
-
-    /// Makes new replicas start from a snapshot, if they would otherwise replay more than
-    /// `replay_bytes_max` of log. A snapshot is sent at a bounded rate and installed off the event
-    /// loop, and lacks the messages that were acknowledged. If this fails, they get the log.
-    pub async fn limit_replay(self: &Arc<Self>, replay_bytes_max: u64) {
-        let log = self.log();
-        let id = self.id();
-        let state = log.group_state(id);
-        if state.purged.is_some() || log.retained_bytes(id) <= replay_bytes_max {
-            return;
-        }
-        if last_checkpoint(self).is_none() {
-            self.checkpoint().await;
-        }
-        // openraft sends a snapshot if any entry is missing. The others stay for lagging followers.
-        if let Some(at) = last_checkpoint(self) {
-            purge_log(self, at, state.first.and_then(|first| log.log_id_at(id, first))).await;
-        }
-    }
 }
 
 /// The place of a replica among those of its group, by node id. `rank < count`.
@@ -136,7 +109,11 @@ pub(crate) fn rank_replica(group: &Group) -> ReplicaRank {
 
 /// Reports the checkpoint at `at` to openraft as a snapshot, and asks openraft to purge the log.
 /// Waits until both steps are done. Returns `None` unless all entries up to `upto` are purged.
-fn purge_log(group: &Group, at: LogId, upto: Option<LogId>) -> BoxFuture<'_, Option<()>> {
+pub(super) fn purge_log(
+    group: &Group,
+    at: LogId,
+    upto: Option<LogId>,
+) -> BoxFuture<'_, Option<()>> {
     Box::pin(async move {
         let raft = group.raft();
         raft.trigger().snapshot().await.ok()?;
@@ -145,7 +122,7 @@ fn purge_log(group: &Group, at: LogId, upto: Option<LogId>) -> BoxFuture<'_, Opt
         };
         raft.wait_until("checkpoint noted", CHECKPOINT_NOTE_WAIT_MAX, &is_noted).await.ok()?;
         let Some(wanted) = upto else { return Some(()) };
-        let upto = group.purge_bound().unwrap_or(upto)?.min(wanted);
+        let upto = purge_bound(group).unwrap_or(upto)?.min(wanted);
         raft.trigger().purge_log(upto.index).await.ok()?;
         // A leader delays the purge while it sends these entries to a follower.
         let is_purged = |metrics: &RaftMetrics<TypeConfig>| {
@@ -154,4 +131,44 @@ fn purge_log(group: &Group, at: LogId, upto: Option<LogId>) -> BoxFuture<'_, Opt
         raft.wait_until("log purged", CHECKPOINT_NOTE_WAIT_MAX, &is_purged).await.ok()?;
         (upto == wanted).then_some(())
     })
+}
+
+/// Decides for which followers the log is kept further. `log_bytes_max` is the usual limit of the
+/// node's log.
+pub(crate) async fn review_catch_ups(group: &Group, log_bytes_max: u64) {
+    if group.catch_ups.is_empty() {
+        return;
+    }
+    let status = group.status();
+    let stats = group.log.stats();
+    // Beyond its limit, the log takes at most half of the space before the reserve.
+    let has_room = match stats.bytes_total.saturating_sub(log_bytes_max) {
+        0 => stats.space.level == SpaceLevel::Ample,
+        excess_bytes => stats.space.has_room_for(excess_bytes),
+    };
+    let log = LogSample {
+        last: group.log.group_state(group.id).last,
+        excess_bytes: status.log_bytes.saturating_sub(log_bytes_max),
+        has_room,
+    };
+    let sample = |node| {
+        let (_, matched) = status.replication.iter().find(|(member, _)| *member == node)?;
+        Some(FollowerSample { matched: *matched, is_reachable: group.transport.can_reach(node) })
+    };
+    delete_files(group.catch_ups.review(log, sample)).await;
+}
+
+/// Whether a checkpoint would be in vain, because not even the last one may be purged.
+pub(crate) fn must_keep_log(group: &Group) -> bool {
+    let checkpoint = group.shard.checkpoint_meta().map(|it| it.at);
+    purge_bound(group).is_some_and(|bound| bound.is_none() || bound < checkpoint)
+}
+
+/// The last entry that may be purged. `None` if there is no bound, and `Some(None)` if no entry may.
+fn purge_bound(group: &Group) -> Option<Option<LogId>> {
+    match group.hand_over_phase() {
+        // Copies on any node may still have to read the log up to a seal.
+        Some(HandOverPhase::Copying | HandOverPhase::Sealed) => Some(None),
+        _ => group.catch_ups.purge_bound(),
+    }
 }

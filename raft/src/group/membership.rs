@@ -1,4 +1,4 @@
-//! Changes the members of a group, one step at a time.
+//! Changes the members of a group, one step at a time, and reports how far each has caught up.
 //!
 //! ```text
 //!  add_learner ─▶ it catches up: entries, or a snapshot ─▶ change_voters: joint, then new voters
@@ -19,9 +19,11 @@ use tokio::time::timeout;
 
 use super::Group;
 use super::status::ReplicaRole;
-use crate::error::MembershipError;
-use crate::limits::{MEMBERSHIP_WAIT_MAX, NEW_REPLICA_WAIT_MAX};
+use super::transfer::LeaderTransfer;
+use crate::error::{MembershipError, TransferError};
+use crate::limits::{CATCH_UP_REPORTED_ENTRIES_MIN, MEMBERSHIP_WAIT_MAX, NEW_REPLICA_WAIT_MAX};
 use crate::openraft::LatestMembership;
+use crate::openraft::catch_ups::CatchUpProgress;
 use crate::openraft::convert::to_engine;
 use crate::openraft::transport::{PeerRequest, PeerResponse};
 use crate::openraft::types::{CommittedLeaderId, TypeConfig};
@@ -134,6 +136,11 @@ impl Group {
         })
     }
 
+    /// Transfers leadership to another voter, and waits until this replica sees that voter lead.
+    pub async fn transfer_leader(&self, to: NodeId) -> Result<(), TransferError> {
+        LeaderTransfer { group: self, to }.run().await
+    }
+
     /// Whether a node's replica responds and may vote.
     #[doc(hidden)]
     pub async fn can_peer_vote(&self, node: NodeId) -> bool {
@@ -190,6 +197,33 @@ impl Group {
         let (_, matched) = status.replication.iter().find(|(member, _)| *member == node)?;
         let last = status.last_index.unwrap_or(0);
         Some(ReplicationProgress { matched: matched.map(|at| at.index), last })
+    }
+
+    /// The followers that catch up, if this replica leads. Those that are down are left out.
+    #[must_use]
+    pub fn catch_ups(&self) -> Vec<CatchUpProgress> {
+        let status = self.status();
+        let last = status.last_index.unwrap_or(0);
+        let mut followers = Vec::new();
+        for &(node, matched) in &status.replication {
+            if node == self.node_id || !self.transport.can_reach(node) {
+                continue;
+            }
+            let entries_behind = last.saturating_sub(matched.map_or(0, |at| at.index));
+            let lags = matched.is_some() && entries_behind >= CATCH_UP_REPORTED_ENTRIES_MIN;
+            let progress = match self.catch_ups.progress_of(node) {
+                Some(progress) if entries_behind > 0 => progress,
+                _ if lags => CatchUpProgress::default(),
+                _ => continue,
+            };
+            followers.push(CatchUpProgress { node, entries_behind, ..progress });
+        }
+        followers
+    }
+
+    /// See [`CatchUps::end_replay`](crate::openraft::catch_ups::CatchUps::end_replay).
+    pub(crate) fn end_replay(&self, node: NodeId) -> bool {
+        self.catch_ups.end_replay(node)
     }
 
     /// The voters that are not known to hold the latest membership.

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::Group;
 use super::new_replica::AppendProgress;
 use crate::limits::FOLLOWER_APPLY_INTERVAL;
+use crate::openraft::codec::decode_vote;
 use crate::openraft::convert::to_engine;
 use crate::openraft::snapshot::{SnapshotData, SnapshotFile};
 use crate::openraft::transport::{AppendResponse, PeerRequest, PeerResponse};
@@ -123,6 +124,12 @@ impl Group {
         Ok(response)
     }
 
+    /// Records the leader's commit index, received at `arrived_at`, for computing staleness.
+    fn observe_commit(&self, committed: Option<u64>, arrived_at: Instant) {
+        let applied = self.shard.applied().map_or(0, |at| at.index);
+        self.freshness.observe(committed.unwrap_or(0), applied, arrived_at);
+    }
+
     /// Lowers a commit index that points past the entries that this replica has or is receiving.
     ///
     /// openraft would remember that index. If a majority then lost those entries, the next leader
@@ -194,6 +201,43 @@ impl Group {
                 || self.is_contradicted(vote_parts(&rpc.vote).0, [previous].into_iter())
         });
         if is_missing { Ok(AppendResponse::Conflict) } else { Err(ReceiveError::Stopped) }
+    }
+
+    /// Whether this replica has entries from another leader of the same term. That happens only after a
+    /// voter has lost its vote. Entries with equal ids may differ then.
+    fn knows_rival_of(&self, leader: &RaftVote) -> bool {
+        let (term, node) = vote_parts(leader);
+        let is_rival = |own: &RaftVote| vote_parts(own).0 == term && vote_parts(own).1 != node;
+        // The metrics are cheap to read, but may be outdated.
+        is_rival(&self.vote()) && {
+            let stored = self.log.group_state(self.id);
+            let vote = stored.vote.and_then(|bytes| decode_vote(&bytes).ok());
+            vote.is_some_and(|own| is_rival(&own)) && stored.last.is_some_and(|at| at.term == term)
+        }
+    }
+
+    /// Whether a leader of `term` that has these entries lacks one that this replica knows to be
+    /// committed. That happens only after a majority has lost data.
+    fn is_contradicted(&self, term: u64, mut ids: impl Iterator<Item = LogId>) -> bool {
+        let applied = self.shard.applied();
+        if applied.is_some_and(|at| at.term >= term) {
+            return false;
+        }
+        let stored = self.log.group_state(self.id);
+        let Some(committed) = stored.committed.max(applied) else { return false };
+        let vote = stored.vote.and_then(|bytes| decode_vote(&bytes).ok());
+        // A deposed leader may differ, and is refused for its term.
+        if committed.term >= term || vote.is_some_and(|it| vote_parts(&it).0 > term) {
+            return false;
+        }
+        ids.any(|id| match id.index.cmp(&committed.index) {
+            std::cmp::Ordering::Less => {
+                let own = self.log.log_id_at(self.id, id.index);
+                id.term > committed.term || own.is_some_and(|own| own != id)
+            }
+            std::cmp::Ordering::Equal => id != committed,
+            std::cmp::Ordering::Greater => id.term < committed.term,
+        })
     }
 
     /// Installs a snapshot that a leader sent, unless this replica is ahead of it or the disk has
@@ -273,7 +317,7 @@ impl Group {
         }
     }
 
-    pub(super) fn vote(&self) -> RaftVote {
+    fn vote(&self) -> RaftVote {
         self.raft().metrics().borrow_watched().vote
     }
 

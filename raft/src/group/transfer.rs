@@ -15,15 +15,16 @@ use crate::limits::{
     SLOW_TRANSFER_WAIT_MAX, TRANSFER_APPLY_WAIT_MAX, TRANSFER_POLL_INTERVAL, TRANSFER_WAIT_MAX,
 };
 
-impl Group {
-    /// Transfers leadership to another voter, and waits until this replica sees that voter lead.
-    pub async fn transfer_leader(&self, to: NodeId) -> Result<(), TransferError> {
-        self.check_and_transfer(to).await
-    }
+pub(super) struct LeaderTransfer<'a> {
+    pub(super) group: &'a Group,
+    pub(super) to: NodeId,
+}
 
-    fn check_and_transfer(&self, to: NodeId) -> BoxFuture<'_, Result<(), TransferError>> {
+impl<'a> LeaderTransfer<'a> {
+    pub(super) fn run(self) -> BoxFuture<'a, Result<(), TransferError>> {
         Box::pin(async move {
-            let status = self.status();
+            let Self { group, to } = self;
+            let status = group.status();
             if status.leader == Some(to) {
                 return Ok(());
             }
@@ -33,35 +34,36 @@ impl Group {
             if !status.voters.contains(&to) {
                 return Err(TransferError::NotVoter { node: to, voters: status.voters });
             }
-            if self.is_cut_off_leader() || !self.can_peer_vote(to).await {
+            if group.is_cut_off_leader() || !group.can_peer_vote(to).await {
                 return Err(TransferError::Refused { node: to });
             }
             // A target that lags is refused while writes go on.
-            self.wait_for_target(to).await?;
+            self.wait_for_target().await?;
             // The target gives up unless it has synced all entries within an election timeout.
-            let closed_gate = self.entry_gate.lock().await;
-            self.wait_for_target(to).await?;
+            let closed_gate = group.entry_gate.lock().await;
+            self.wait_for_target().await?;
             self.wait_for_own_apply().await;
-            let term = self.status().term;
-            self.raft().start_transfer(to).await.map_err(|_| TransferError::Stopped)?;
+            let term = group.status().term;
+            group.raft().start_transfer(to).await.map_err(|_| TransferError::Stopped)?;
             drop(closed_gate);
-            self.wait_for_successor(to, term).await
+            self.wait_for_successor(term).await
         })
     }
 
     /// Waits until `to` has synced the entries that were submitted before this call.
-    async fn wait_for_target(&self, to: NodeId) -> Result<(), TransferError> {
+    async fn wait_for_target(&self) -> Result<(), TransferError> {
+        let Self { group, to } = *self;
         let deadline = Instant::now() + TRANSFER_WAIT_MAX;
         // openraft answers this after it has taken those entries, unless its disk hangs.
-        let answer = timeout_at(deadline, self.raft().read_membership()).await;
+        let answer = timeout_at(deadline, group.raft().read_membership()).await;
         let answer = answer.map_err(|_| TransferError::Refused { node: to })?;
         answer.map_err(|_| TransferError::Stopped)?;
-        let last = self.last_index();
+        let last = group.last_index();
         loop {
-            let Some(progress) = self.replication_progress(to) else {
-                return Err(TransferError::NotLeader { leader: self.leader() });
+            let Some(progress) = group.replication_progress(to) else {
+                return Err(TransferError::NotLeader { leader: group.leader() });
             };
-            if self.is_cut_off_leader() {
+            if group.is_cut_off_leader() {
                 return Err(TransferError::Refused { node: to });
             }
             if progress.matched >= Some(last) {
@@ -77,23 +79,25 @@ impl Group {
     /// The publications of a round are lost if it is applied only after the transfer. A sick replica
     /// may not apply at all, so the wait is short.
     async fn wait_for_own_apply(&self) {
+        let group = self.group;
         let deadline = Instant::now() + TRANSFER_APPLY_WAIT_MAX;
-        let last = Some(self.last_index());
-        while self.shard.applied().map(|id| id.index) < last && Instant::now() < deadline {
+        let last = Some(group.last_index());
+        while group.shard.applied().map(|id| id.index) < last && Instant::now() < deadline {
             sleep(TRANSFER_POLL_INTERVAL).await;
         }
     }
 
     /// Waits for the election that ends `term`.
-    async fn wait_for_successor(&self, to: NodeId, term: u64) -> Result<(), TransferError> {
+    async fn wait_for_successor(&self, term: u64) -> Result<(), TransferError> {
+        let Self { group, to } = *self;
         let started_at = Instant::now();
         loop {
-            let status = self.status();
+            let status = group.status();
             if status.leader == Some(to) {
                 return Ok(());
             }
             let has_other_winner = status.term > term && status.leader.is_some();
-            let wait_max = if self.election_pause.is_active() {
+            let wait_max = if group.election_pause.is_active() {
                 SLOW_TRANSFER_WAIT_MAX
             } else {
                 TRANSFER_WAIT_MAX

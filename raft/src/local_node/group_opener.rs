@@ -11,8 +11,8 @@ use tokio::sync::watch;
 use super::{GroupTable, LocalNode};
 use crate::error::NodeOpenError;
 use crate::group::Group;
-use crate::group::lifecycle::GroupParts;
 use crate::group::new_replica::NewReplicaMark;
+use crate::group::start::GroupParts;
 use crate::openraft::snapshot::SnapshotDir;
 use crate::propose::queue::QueueBounds;
 use crate::time::clocks::ClusterClocks;
@@ -174,7 +174,7 @@ impl GroupOpener {
             };
             let runtime =
                 options.runtimes.get(id as usize % options.runtimes.len().max(1)).cloned();
-            let group = Group::open(parts, runtime.unwrap_or_else(Handle::current)).await?;
+            let group = parts.start(runtime.unwrap_or_else(Handle::current)).await?;
             if self.allows_elections.load(Ordering::Acquire) {
                 group.allow_elections();
             }

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::NodeId;
 use crate::group::Group;
-use crate::group::checkpoint::take_checkpoint_and_purge;
+use crate::group::checkpoint::{must_keep_log, take_checkpoint_and_purge};
 use crate::health::HealthBoard;
 use crate::limits::{APPEND_ENTRIES_MAX, COMMIT_WAIT_MAX, REBUILD_INTERVAL, REBUILD_RETRY_PAUSE};
 use crate::local_node::GroupTable;
@@ -31,8 +31,9 @@ async fn rebuild_repeatedly(groups: &GroupTable, board: &HealthBoard) {
     loop {
         sleep(REBUILD_INTERVAL).await;
         let view = board.view();
-        attempts
-            .retain(|(group, node), _| view.list_rebuilds(*group).iter().any(|it| it.0 == *node));
+        attempts.retain(|(group, node), _| {
+            view.list_rebuilds(*group).iter().any(|(wrong, _)| wrong == node)
+        });
         for group in groups.all().iter().filter(|it| it.is_leader() && !it.is_wrong()) {
             for (node, last_index) in view.list_rebuilds(group.id()) {
                 let replica = (group.id(), node);
@@ -43,7 +44,7 @@ async fn rebuild_repeatedly(groups: &GroupTable, board: &HealthBoard) {
                 });
                 // A snapshot that is on its way may end too early. A checkpoint then replaces it.
                 let is_sending = is_due && group.end_replay(node);
-                if is_sending || (is_due && !group.must_keep_log()) {
+                if is_sending || (is_due && !must_keep_log(group)) {
                     tracing::warn!(group = group.id(), node, "rebuilding a wrong replica");
                     let is_purged = purge_past(group, last_index).await || is_sending;
                     attempts.insert(replica, (state, (!is_purged).then(Instant::now)));

@@ -79,7 +79,7 @@ impl StoreNode {
         shutdown.spawn_until_triggered(watches.clone().report_replica_changes());
         let watched = peers.clone();
         shutdown.spawn_until_triggered(async move { watched.watch_reachability().await });
-        shutdown.spawn_until_triggered(values.clone().record_traffic());
+        shutdown.spawn_until_triggered(values.traffic.clone().record(replicas.clone()));
 
         Arc::new(Self {
             forwarder: Forwarder::new(&replicas, &peers, &leaders, &holder),

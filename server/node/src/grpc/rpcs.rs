@@ -107,8 +107,8 @@ rpc_table! {
             from_cell: Ok(store.client_news.tell_batch_in_cell(&request).await),
         CountSubscriptions => Ok(store.client_news.count_here(&request));
             from_cell: Ok(store.client_news.count_in_cell(&request).await),
-        RunSteps to UserLeader(&request.routing_key) => store.values.answer_steps(request).await,
-        SplitLoss => Ok(store.values.recent_split_loss()),
+        RunSteps to UserLeader(&request.routing_key) => store.values.steps.answer_steps(request).await,
+        SplitLoss => Ok(store.values.steps.recent_split_loss()),
         Memory => Ok(store.memory.report()),
         Leads => Ok(store.leaders.led_shards()),
     }

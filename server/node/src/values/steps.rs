@@ -4,13 +4,13 @@
 
 use std::{
     future::ready,
-    sync::Arc,
-    sync::atomic::Ordering,
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
 use bytes::{Bytes, BytesMut};
 use futures::{FutureExt as _, future::BoxFuture};
+use parking_lot::Mutex;
 use switchboard_api::v1::{
     self, forwarded_answer::Answer, forwarded_call::Call, run_steps_response::Stop,
 };
@@ -24,9 +24,12 @@ use switchboard_service::budget::ClientAccount;
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
-use super::{NodeValues, tickets::TicketBook, traffic::AnsweredCalls};
+use super::{
+    memory::ValueMemory,
+    traffic::{AnsweredCalls, TrafficHistory},
+};
 use crate::{
-    cluster::client_news::ClientNews,
+    cluster::{client_news::ClientNews, leaders::Leaders, peers::PeerNodes, replicas::Replicas},
     errors,
     limits::{ACTIVITY_SECONDS, SPLIT_LOSS_PERIOD},
 };
@@ -41,6 +44,14 @@ pub struct KeyPlacement {
 }
 
 impl KeyPlacement {
+    pub(super) fn of(meta: &MetaState) -> Self {
+        Self {
+            shards: meta.shards(),
+            routing: meta.key_routing(),
+            has_executors: meta.supports(FormatFeature::Steps),
+        }
+    }
+
     pub fn shard_of(self, key: &[u8]) -> u32 {
         if self.shards > 1 { shard_of(self.routing.of_key(key), self.shards) } else { 0 }
     }
@@ -108,40 +119,26 @@ impl SplitLossHistory {
     }
 }
 
-impl NodeValues {
-    /// Only the first call has an effect.
-    pub fn set_step_decoder(&self, decoder: StepDecoder) {
-        self.step_decoder.get_or_init(|| decoder);
+/// Sends steps to the leader of their shard, and runs those of the shards that this node leads.
+pub(crate) struct StepRouter {
+    pub(super) replicas: Arc<Replicas>,
+    pub(super) peers: Arc<PeerNodes>,
+    pub(super) leaders: Arc<Leaders>,
+    pub(super) client_news: Arc<ClientNews>,
+    pub(super) memory: Arc<ValueMemory>,
+    pub(super) traffic: Arc<TrafficHistory>,
+    /// Pays for the large replies to the steps of other nodes.
+    pub(super) forwarded_steps: Arc<ClientAccount>,
+    pub(super) decoder: OnceLock<StepDecoder>,
+    pub(super) split_loss: Mutex<SplitLossHistory>,
+}
+
+impl StepRouter {
+    fn shard_of(&self, routing_key: &[u8]) -> u32 {
+        shard_of(routing_key, self.replicas.shard_count().unwrap_or(1))
     }
 
-    pub fn tickets(&self) -> &TicketBook {
-        &self.tickets
-    }
-
-    pub fn key_placement(&self) -> KeyPlacement {
-        self.replicas.read_meta(|meta| KeyPlacement {
-            shards: meta.shards(),
-            routing: meta.key_routing(),
-            has_executors: meta.supports(FormatFeature::Steps),
-        })
-    }
-
-    /// False if the cluster has executors, or if this node may only not have heard of them yet.
-    ///
-    /// A cluster that is being founded has no format or the oldest one, which has no values. It gets
-    /// values and executors at once.
-    pub fn is_sure_of_no_executors(&self) -> bool {
-        let meta = self.replicas.meta();
-        let is_current = meta.is_leader() || meta.staleness().ms.is_some();
-        let has_only_values = |meta: &MetaState| {
-            meta.supports(FormatFeature::Values) && !meta.supports(FormatFeature::Steps)
-        };
-        self.replicas.read_meta(has_only_values)
-            && (self.has_caught_up.fetch_or(is_current, Ordering::Relaxed) || is_current)
-    }
-
-    /// Makes one attempt. The steps are queued before this returns, so calls keep their order.
-    pub fn send_steps(
+    pub(super) fn send_steps(
         self: &Arc<Self>,
         steps: Arc<dyn ClientSteps>,
         tickets: StepTickets,
@@ -149,31 +146,25 @@ impl NodeValues {
     ) -> PendingSteps {
         let routing_key = routing.of_key(steps.first_key());
         let group = self.replicas.shard_for(routing_key);
-        let values = self.clone();
+        let router = self.clone();
         let sent = steps.clone();
         let sent_at = Instant::now();
         let count = move |answer: Option<(StepAnswer, StepCounts)>| {
-            answer.inspect(|(answer, counts)| values.count_steps(&*sent, answer, *counts, sent_at))
+            answer.inspect(|(answer, counts)| router.count_steps(&*sent, answer, *counts, sent_at))
         };
-        match (
-            self.leaders.remote_shard_leader(self.shard_of(routing_key), group.as_deref()),
-            group,
-        ) {
-            (Some(node), _) => {
-                Box::pin(self.forward_steps(node, routing_key, steps.encode(), tickets).map(count))
-            }
-            (None, Some(group)) => {
-                steps.publish_through(&self.client_news);
-                // A single node has no elections.
-                let is_only_attempt = self.replicas.is_whole_store() && !tickets.is_repeat;
-                Box::pin(
-                    self.run_steps(&group, steps, StepTickets { is_only_attempt, ..tickets })
-                        .map(Some)
-                        .map(count),
-                )
-            }
-            (None, None) => Box::pin(ready(Some(without_replies(StepStop::Unavailable)))),
+        let shard = self.shard_of(routing_key);
+        if let Some(node) = self.leaders.remote_shard_leader(shard, group.as_deref()) {
+            let answer = self.forward_steps(node, routing_key, steps.encode(), tickets);
+            return Box::pin(answer.map(count));
         }
+        let Some(group) = group else {
+            return Box::pin(ready(Some(without_replies(StepStop::Unavailable))));
+        };
+        steps.publish_through(&self.client_news);
+        // A single node has no elections.
+        let is_only_attempt = self.replicas.is_whole_store() && !tickets.is_repeat;
+        let answer = self.run_steps(&group, steps, StepTickets { is_only_attempt, ..tickets });
+        Box::pin(answer.map(Some).map(count))
     }
 
     fn count_steps(
@@ -202,7 +193,7 @@ impl NodeValues {
     ) -> impl Future<Output = (StepAnswer, StepCounts)> + use<> {
         let memory_bytes_max = self.memory.allowance().bytes_max(group.id());
         let request = StepRequest { steps: steps.clone(), tickets, memory_bytes_max };
-        let values = self.clone();
+        let router = self.clone();
         let answer = group.run_steps(request);
         async move {
             let mut answer = answer.await;
@@ -215,13 +206,13 @@ impl NodeValues {
                 answer.replies.resize(steps.count(), reply.freeze());
             }
             let counts = steps.counts();
-            values.note_steps(counts, answer.commit_time);
+            router.note_steps(counts, answer.commit_time);
             (answer, counts)
         }
     }
 
     fn note_steps(&self, counts: StepCounts, commit_time: Option<Duration>) {
-        self.count_memory_refusals(counts.memory_refusals.into());
+        self.memory.count_refusals(counts.memory_refusals.into());
         if counts.would_divide + counts.would_refuse > 0 {
             let mut history = self.split_loss.lock();
             let [current, _] = history.recent_periods();
@@ -233,22 +224,20 @@ impl NodeValues {
         }
     }
 
-    /// Of the steps that this node has executed.
+    /// What a split would cost the steps that this node has executed lately.
     pub(crate) fn recent_split_loss(&self) -> v1::SplitLoss {
         let write_us = self.traffic.sum_of_last(ACTIVITY_SECONDS).write_p50_us;
         v1::SplitLoss { write_us, ..add_split_losses(*self.split_loss.lock().recent_periods()) }
     }
 
-    /// Adds steps that a connection has sent behind a write. `in_second` is its total for this second.
-    pub fn note_steps_behind_writes(&self, count: u32, in_second: u32) {
+    pub(super) fn note_steps_behind_writes(&self, count: u32, in_second: u32) {
         let mut history = self.split_loss.lock();
         let [current, _] = history.recent_periods();
         current.behind_write_count += u64::from(count);
         current.behind_write_per_second_max = current.behind_write_per_second_max.max(in_second);
     }
 
-    /// Asks all nodes of this cell. Those that do not answer are left out.
-    pub async fn collect_split_loss(&self) -> v1::SplitLoss {
+    pub(super) async fn collect_split_loss(&self) -> v1::SplitLoss {
         let nodes =
             self.replicas.read_meta(|meta| Vec::from_iter(meta.nodes().map(|node| node.node_id)));
         let others = nodes.into_iter().filter(|node| *node != self.replicas.node_id());
@@ -286,12 +275,12 @@ impl NodeValues {
         if !group.is_leader() {
             return Err(errors::no_leader(self.shard_of(&request.routing_key)));
         }
-        let placement = self.key_placement();
+        let placement = self.replicas.read_meta(KeyPlacement::of);
         // After the refusal below, the sender would run a transaction in parts.
         if !placement.has_executors && !self.replicas.is_cell() {
             return Err(errors::not_yet("this node has not heard of the cluster's format yet"));
         }
-        let decoder = if placement.has_executors { self.step_decoder.get() } else { None };
+        let decoder = if placement.has_executors { self.decoder.get() } else { None };
         let steps = decoder.and_then(|decode| decode(request.steps, placement));
         let steps = steps.ok_or_else(errors::unknown_peer_call)?;
         steps.charge_replies_to(&self.forwarded_steps);

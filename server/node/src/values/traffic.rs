@@ -14,8 +14,8 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 use switchboard_api::v1;
 
-use super::NodeValues;
 use crate::{
+    cluster::replicas::Replicas,
     latencies::LatencyCounts,
     limits::{ACTIVITY_SECONDS, TRAFFIC_STRIPES},
 };
@@ -131,6 +131,27 @@ impl TrafficHistory {
         self.redis_clients.fetch_sub(1, Ordering::Relaxed);
     }
 
+    /// Ends one second of the history after the other. Does not return.
+    pub(crate) async fn record(self: Arc<Self>, replicas: Arc<Replicas>) {
+        let mut expired_by_group = BTreeMap::new();
+        let mut ticks = tokio::time::interval(Duration::from_secs(1));
+        ticks.tick().await;
+        loop {
+            ticks.tick().await;
+            let before = std::mem::take(&mut expired_by_group);
+            let mut expired = 0;
+            for group in replicas.shard_replicas() {
+                let total = group.shard().count_expired_values();
+                expired_by_group.insert(group.id(), total);
+                // Every replica frees the value, so only one may count it.
+                if group.is_leader() {
+                    expired += total.saturating_sub(before.get(&group.id()).copied().unwrap_or(0));
+                }
+            }
+            self.end_second(expired);
+        }
+    }
+
     fn end_second(&self, expired: u64) {
         let mut second = TrafficCounts { expired, ..TrafficCounts::default() };
         for stripe in &self.stripes {
@@ -171,33 +192,6 @@ impl TrafficHistory {
     /// The counts since the start of the node, without latencies.
     pub fn totals(&self) -> v1::ValueTraffic {
         self.ended.lock().totals
-    }
-}
-
-impl NodeValues {
-    pub fn traffic(&self) -> &TrafficHistory {
-        &self.traffic
-    }
-
-    /// Ends one second of the history after the other. Does not return.
-    pub(crate) async fn record_traffic(self: Arc<Self>) {
-        let mut expired_by_group = BTreeMap::new();
-        let mut ticks = tokio::time::interval(Duration::from_secs(1));
-        ticks.tick().await;
-        loop {
-            ticks.tick().await;
-            let before = std::mem::take(&mut expired_by_group);
-            let mut expired = 0;
-            for group in self.replicas.shard_replicas() {
-                let total = group.shard().count_expired_values();
-                expired_by_group.insert(group.id(), total);
-                // Every replica frees the value, so only one may count it.
-                if group.is_leader() {
-                    expired += total.saturating_sub(before.get(&group.id()).copied().unwrap_or(0));
-                }
-            }
-            self.traffic.end_second(expired);
-        }
     }
 }
 

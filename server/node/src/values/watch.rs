@@ -3,7 +3,7 @@
 use std::future::ready;
 
 use bytes::Bytes;
-use futures::{StreamExt as _, future::BoxFuture, stream::BoxStream};
+use futures::{StreamExt as _, stream::BoxStream};
 use switchboard_engine::{ChangeQueueOptions, SharedChangeLimit, ValueChange, ValueKey};
 use switchboard_raft::Group;
 use switchboard_service::grpc::Caller;
@@ -18,34 +18,28 @@ use super::{
 };
 use crate::{cluster::watches::ShardWatch, limits::WATCHED_SHARD_BYTES};
 
-/// It never skips a change: it ends with an error instead.
+/// The stream never skips a change. It ends with an error instead.
 pub type ValueChanges = BoxStream<'static, ValueResult<ChangedValue>>;
 
-impl NodeValues {
-    /// Returns when the watch has started. `caller` is `None` within this process. Only other nodes
-    /// name `shards`; empty means all.
-    pub fn watch_values<'a>(
-        &'a self,
-        caller: Option<&'a Caller>,
-        filter: WatchFilter,
-        shards: Vec<u32>,
-    ) -> BoxFuture<'a, ValueResult<ValueChanges>> {
-        Box::pin(async move {
-            let shared_limit = self.watches.limits.limit_unread_changes();
-            let request = ValueWatchRequest { filter, shards, shared_limit };
-            let prefix = request.prefix();
-            let permit = match request.filter {
-                WatchFilter::Prefix(_) => {
-                    let bytes = self.shards_of_prefix(&prefix)?.len() as u64 * WATCHED_SHARD_BYTES;
-                    self.watches.limits.admit_watch(caller, bytes)?
-                }
-                WatchFilter::Removals => self.watches.limits.admit_cluster_stream()?,
-            };
-            let list_shards = || Ok(self.shards_of_prefix(&prefix)?);
-            let events = self.watches.watch_shards(request, permit, list_shards).await?;
-            Ok(events.filter_map(|event| ready(event.map_err(Into::into).transpose())).boxed())
-        })
-    }
+pub(super) async fn start_watch(
+    values: &NodeValues,
+    caller: Option<&Caller>,
+    filter: WatchFilter,
+    shards: Vec<u32>,
+) -> ValueResult<ValueChanges> {
+    let shared_limit = values.watches.limits.limit_unread_changes();
+    let request = ValueWatchRequest { filter, shards, shared_limit };
+    let prefix = request.prefix();
+    let permit = match request.filter {
+        WatchFilter::Prefix(_) => {
+            let bytes = values.shards_of_prefix(&prefix)?.len() as u64 * WATCHED_SHARD_BYTES;
+            values.watches.limits.admit_watch(caller, bytes)?
+        }
+        WatchFilter::Removals => values.watches.limits.admit_cluster_stream()?,
+    };
+    let list_shards = || Ok(values.shards_of_prefix(&prefix)?);
+    let events = values.watches.watch_shards(request, permit, list_shards).await?;
+    Ok(events.filter_map(|event| ready(event.map_err(Into::into).transpose())).boxed())
 }
 
 #[derive(Clone)]
