@@ -17,7 +17,6 @@ use crate::tasks;
 
 pub(crate) mod checkpointer;
 pub(crate) mod clock_exchange;
-pub(crate) mod compactor;
 pub(crate) mod disk_reports;
 pub(crate) mod failure_watch;
 pub(crate) mod heartbeats;

@@ -26,7 +26,6 @@ mod confirmation;
 mod exchange;
 mod lost_shards;
 mod map;
-mod recovery_lock;
 mod removal;
 mod reports;
 mod resume;

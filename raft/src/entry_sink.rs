@@ -1,13 +1,16 @@
-//! What the writer of a group needs of the replicated log.
+//! What the writer of a group needs of the replicated log, and the signal that its leader is cut off.
 
-use std::future::Future;
-use std::pin::Pin;
+use std::{
+    future::Future,
+    pin::Pin,
+    sync::atomic::{AtomicBool, Ordering},
+};
 
 use bytes::Bytes;
 use switchboard_engine::Reply;
+use tokio::sync::Notify;
 
 use crate::NodeId;
-use crate::cut_off::CutOffSignal;
 
 /// The outcome of a submitted entry.
 #[derive(Debug)]
@@ -48,4 +51,35 @@ pub(crate) trait EntrySink: Send + Sync + 'static {
         entry: Bytes,
         on_outcome: OutcomeCallback,
     ) -> impl Future<Output = CommitFuture> + Send;
+}
+
+/// Set while a leader is cut off from its majority. `background/heartbeats.rs` decides that.
+#[derive(Default)]
+pub(crate) struct CutOffSignal {
+    is_set: AtomicBool,
+    waiters: Notify,
+}
+
+impl CutOffSignal {
+    pub(crate) fn is_set(&self) -> bool {
+        self.is_set.load(Ordering::SeqCst)
+    }
+
+    /// Returns true if the signal has changed.
+    pub(crate) fn set(&self, is_cut_off: bool) -> bool {
+        let has_changed = self.is_set.swap(is_cut_off, Ordering::SeqCst) != is_cut_off;
+        if has_changed && is_cut_off {
+            self.waiters.notify_waiters();
+        }
+        has_changed
+    }
+
+    /// Resolves once the signal is set.
+    pub(crate) async fn wait(&self) {
+        // This future gets every notification from its creation on.
+        let notified = self.waiters.notified();
+        if !self.is_set() {
+            notified.await;
+        }
+    }
 }

@@ -64,13 +64,10 @@ use crate::{
     },
     planted_bugs,
     propose::{proposer::Proposer, queue::QueueUsage, replies::PendingReplies},
-    read::{
-        barrier::{Consistency, ReadBarrier},
-        staleness::{FollowerFreshness, Staleness},
-    },
+    read::{Consistency, FollowerFreshness, ReadBarrier, Staleness},
     replica_health::ReplicaHealth,
     tasks,
-    time::{log_time::LogTime, micro_clock::to_unix_us},
+    time::{log_time::LogTime, to_unix_us},
 };
 
 pub(crate) mod checkpoint;

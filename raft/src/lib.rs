@@ -50,7 +50,6 @@ mod cell_protocol;
 mod cells;
 #[cfg(test)]
 mod cluster_tests;
-mod cut_off;
 mod deprecated;
 mod disk_history;
 mod entry_sink;
@@ -96,12 +95,12 @@ pub use group::membership::ReplicationProgress;
 pub use group::receive::ReceiveError;
 pub use group::status::{GroupStatus, ReplicaRole};
 pub use health::{HealthFinding, Sickness};
-pub use local_node::options::NodeOptions;
+pub use local_node::NodeOptions;
 pub use node::Node;
 pub use propose::proposer::ProposerStats;
 pub use propose::replies::PendingReplies;
-pub use read::barrier::Consistency;
-pub use read::staleness::Staleness;
+pub use read::Consistency;
+pub use read::Staleness;
 #[doc(hidden)]
 pub use restore::{
     BackupContents, ClusterLayout, GroupSize, RestoredNode, check_empty, restore_cluster,

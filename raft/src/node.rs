@@ -24,7 +24,7 @@ use crate::cell_protocol::{CellChange, CellError, CellReport};
 use crate::error::{BootstrapError, ClusterBootstrapError, NodeFailure, NodeOpenError};
 use crate::group::Group;
 use crate::health::HealthFinding;
-use crate::local_node::options::NodeOptions;
+use crate::local_node::NodeOptions;
 use crate::openraft::snapshot::PartialSnapshot;
 use crate::openraft::transport::HandOverProgress;
 use crate::replicas::leadership;

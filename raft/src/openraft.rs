@@ -20,7 +20,7 @@ use self::config::{ELECTION_TIMEOUT_MAX, ELECTION_TIMEOUT_MIN, ElectionTiming};
 use self::state_machine::StateMachine;
 use self::types::{TypeConfig, vote_parts};
 use crate::NodeId;
-use crate::cut_off::CutOffSignal;
+use crate::entry_sink::CutOffSignal;
 
 pub(crate) mod append_coalescing;
 pub(crate) mod apply_notifier;
@@ -31,7 +31,6 @@ pub(crate) mod convert;
 pub(crate) mod election_pause;
 pub(crate) mod entry_sink;
 pub(crate) mod log_store;
-mod loop_writer;
 pub(crate) mod network;
 pub(crate) mod runtime;
 pub(crate) mod snapshot;

@@ -10,7 +10,6 @@
 //! Callers share the [`proposer`]. The [`writer`] submits its entries to openraft through an
 //! [`EntrySink`](crate::entry_sink::EntrySink).
 
-mod entry_size;
 pub(crate) mod proposer;
 pub(crate) mod queue;
 pub(crate) mod replies;

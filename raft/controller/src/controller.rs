@@ -21,12 +21,10 @@ use crate::{
     forecast::forecast_replacements,
     host::ControllerHost,
     limits::{BRIEF_FAULT_MAX, MOVE_CHECK_INTERVAL, NODE_POLL_PAUSE},
-    lists::list_ids,
-    meta_voters,
+    list_ids, meta_voters,
     move_steps::MoveStepReport,
-    mover::Mover,
+    mover::{Mover, commit},
     observer::NodeObserver,
-    proposals::commit,
     view::PlacementView,
 };
 

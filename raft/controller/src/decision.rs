@@ -12,7 +12,7 @@ use crate::{
     error::PlacementError,
     layout::{ReplicaLayout, apply_move},
     limits::{MOVES_AT_ONCE_MAX, REBALANCE_WAIT_MAX, REPLICAS_PER_SHARD},
-    lists::list_ids,
+    list_ids,
     planner::{MoveRound, plan_round},
     view::{NodeFault, PlacementNode, PlacementShard, PlacementView},
 };

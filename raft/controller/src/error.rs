@@ -2,7 +2,7 @@
 
 use switchboard_raft::{MembershipError, NodeId};
 
-use crate::capacity::Shortage;
+use crate::view::Shortage;
 
 /// Why a request is refused, or why a replica cannot move. Each text says what to do.
 #[derive(Debug, thiserror::Error)]

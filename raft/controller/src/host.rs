@@ -6,10 +6,9 @@ use futures::future::BoxFuture;
 use switchboard_raft::NodeId;
 
 use crate::{
-    capacity::ResourceBytes,
     forecast::ReplacementForecast,
     move_steps::{MoveStepReport, MoveStepRequest},
-    view::NodeFault,
+    view::{NodeFault, ResourceBytes},
 };
 
 /// What a node says of itself.

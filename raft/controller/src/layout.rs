@@ -9,11 +9,10 @@ use switchboard_engine::ReplicaMove;
 use switchboard_raft::NodeId;
 
 use crate::{
-    capacity::{Resource, ResourceBytes, Shortage},
     error::PlacementError,
     limits::HEADROOM_DIVISOR,
     planted_bugs,
-    view::{NodeFault, PlacementView},
+    view::{NodeFault, PlacementView, Resource, ResourceBytes, Shortage},
 };
 
 #[derive(Clone, Copy, Default)]

@@ -11,11 +11,11 @@
 //! | `controller` | the loop, and the requests of operators |
 //! | `observer`, `view` | what is, and what has been asked for |
 //! | `decision` | the next steps, as a pure function of the view |
-//! | `planner`, `layout`, `capacity` | which replica goes where |
+//! | `planner`, `layout` | which replica goes where |
 //! | `first_placement` | the same for a cluster that is restored |
 //! | `forecast` | when the replicas of a silent node will be replaced |
 //! | `checks` | what a request would do, and why it is refused |
-//! | `mover`, `progress` | the record of one move |
+//! | `mover` | the record of one move, and whether the move has stalled |
 //! | `move_steps` | one step of a move, at the leader of its shard |
 //! | `meta_voters` | the members of the meta group |
 //! | `host` | what the controller needs from a server or a simulation |
@@ -25,7 +25,6 @@
 #![forbid(unsafe_code)]
 #![allow(missing_docs, reason = "no stable API, and many names say all")]
 
-mod capacity;
 pub mod checks;
 mod controller;
 mod decision;
@@ -35,27 +34,40 @@ mod forecast;
 mod host;
 mod layout;
 pub mod limits;
-mod lists;
 mod meta_voters;
 mod move_steps;
 mod mover;
 mod observer;
 mod planner;
 pub mod planted_bugs;
-mod progress;
-mod proposals;
 #[cfg(test)]
 mod test_views;
 mod view;
 
+use std::fmt::Display;
+
+use limits::LISTED_IDS_MAX;
+
 pub use self::{
-    capacity::ResourceBytes,
     controller::{Controller, PlacementLock},
     error::PlacementError,
     first_placement::{FirstPlacement, plan_first_placement},
     forecast::ReplacementForecast,
     host::{ControllerHost, NodeReport},
-    lists::list_ids,
     move_steps::{MoveStepReport, MoveStepRequest, take_move_step},
-    view::{NodeFault, PlacementView, find_majority_zone},
+    view::{NodeFault, PlacementView, ResourceBytes, find_majority_zone},
 };
+
+/// Writes `node 1`, `nodes 1, 2 and 3`, or `nodes 1, 2, … and 20 more`.
+pub fn list_ids(noun: &str, ids: impl Iterator<Item = impl Display>) -> String {
+    let mut ids: Vec<String> = ids.map(|id| id.to_string()).collect();
+    if ids.len() > LISTED_IDS_MAX {
+        let rest = ids.split_off(LISTED_IDS_MAX - 1);
+        ids.push(format!("{} more", rest.len()));
+    }
+    match ids.as_slice() {
+        [] => format!("the other {noun}s"),
+        [only] => format!("{noun} {only}"),
+        [first @ .., last] => format!("{noun}s {} and {last}", first.join(", ")),
+    }
+}

@@ -7,11 +7,10 @@ use switchboard_raft::NodeId;
 use tokio::time::Instant;
 
 use crate::{
-    capacity::ResourceBytes,
     host::NodeReport,
     limits::SHED_PAUSE,
     planted_bugs,
-    view::{NodeFault, PlacementNode, PlacementShard, PlacementView},
+    view::{NodeFault, PlacementNode, PlacementShard, PlacementView, ResourceBytes},
 };
 
 struct NodeObservation {

@@ -20,7 +20,7 @@ use crate::{
     error::PlacementError,
     layout::ReplicaLayout,
     limits::REPLICAS_PER_SHARD,
-    lists::list_ids,
+    list_ids,
     view::{NodeFault, PlacementNode, PlacementView},
 };
 

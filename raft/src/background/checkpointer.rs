@@ -18,22 +18,28 @@
 //! disk for a long time. While disk space is short, both bounds are divided by eight, because
 //! purges of the log free space. A group that keeps its log for a follower or for a copy waits.
 
-use std::collections::HashMap;
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc};
 
-use switchboard_engine::log::SpaceLevel;
-use switchboard_engine::{GroupId, META_GROUP};
-use tokio::time::MissedTickBehavior;
+use switchboard_engine::{
+    CompactionSchedule, FormatFeature, GroupId, LogId, META_GROUP,
+    limits::UPKEEP_INTERVAL,
+    log::{Log, SpaceLevel},
+};
+use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
-use super::compactor::Compactor;
-use crate::group::Group;
-use crate::group::checkpoint::{
-    PurgeExtent, ReplicaRank, last_checkpoint, must_keep_log, rank_replica, review_catch_ups,
-    take_checkpoint_and_purge,
+use crate::{
+    group::{
+        Group,
+        checkpoint::{
+            PurgeExtent, ReplicaRank, compact_and_purge, last_checkpoint, must_keep_log,
+            rank_replica, review_catch_ups, take_checkpoint_and_purge,
+        },
+    },
+    limits::{CHECKPOINT_INTERVAL, CHECKPOINT_STRETCH_MAX, LOG_BYTES_PER_CHECKPOINT_BYTE},
+    local_node::GroupTable,
+    tasks,
 };
-use crate::limits::{CHECKPOINT_INTERVAL, CHECKPOINT_STRETCH_MAX, LOG_BYTES_PER_CHECKPOINT_BYTE};
-use crate::local_node::GroupTable;
 
 /// While disk space is short, the thresholds in `CheckpointPolicy` are divided by this number.
 const LOW_SPACE_DIVISOR: u64 = 8;
@@ -205,6 +211,88 @@ impl Checkpointer {
         let chosen = candidates.iter().find(|candidate| candidate.group == choice.group())?;
         let group = groups.into_iter().find(|group| group.id() == choice.group())?;
         Some((group, choice, chosen.written_bytes))
+    }
+}
+
+/// Compacts all groups of a node when the engine's [`CompactionSchedule`] says so.
+///
+/// The checkpointer calls the compactor between its own checkpoints. A call compacts one group, so a
+/// long compaction does not let the log outgrow its bound.
+pub(crate) struct Compactor {
+    log: Log,
+    groups: Arc<GroupTable>,
+    schedule: CompactionSchedule,
+    next_round: Instant,
+    running: Option<RunningCompaction>,
+}
+
+struct RunningCompaction {
+    /// The groups that are left, each with its last entry from before the renewal of the log. Later
+    /// entries stay for followers that lag.
+    groups: Vec<(GroupId, Option<LogId>)>,
+    /// False once a step has failed.
+    is_complete: bool,
+}
+
+impl Compactor {
+    pub(crate) fn new(log: Log, groups: Arc<GroupTable>, schedule: CompactionSchedule) -> Self {
+        Self { log, groups, schedule, next_round: Instant::now(), running: None }
+    }
+
+    /// Takes the next step. Returns whether a compaction is running.
+    pub(crate) async fn step(&mut self) -> bool {
+        let Some(running) = &mut self.running else {
+            if Instant::now() >= self.next_round {
+                self.next_round = Instant::now() + UPKEEP_INTERVAL;
+                self.run_round().await;
+            }
+            return self.running.is_some();
+        };
+        if let Some((id, last)) = running.groups.pop() {
+            if let Some(group) = self.groups.get(id) {
+                running.is_complete &= compact_and_purge(&group, last).await;
+            }
+            return true;
+        }
+        let log = self.log.clone();
+        let is_complete =
+            running.is_complete && tasks::run_or_panic(move || log.finish_renewal()).await;
+        tracing::info!(is_complete, "compaction");
+        self.schedule.finish(is_complete);
+        self.running = None;
+        false
+    }
+
+    async fn run_round(&mut self) {
+        let log = self.log.clone();
+        let groups = self.groups.clone();
+        tasks::run_or_panic(move || {
+            log.check_files();
+            mark_newest_segment(&log, &groups);
+        })
+        .await;
+        let groups = self.groups.all();
+        let shards: Vec<_> = groups.iter().map(|group| group.shard().clone()).collect();
+        // Checkpoints are written one at a time.
+        let largest = shards.iter().map(|shard| shard.checkpoint_reserve_bytes()).max();
+        self.log.reserve_for_checkpoint(largest.unwrap_or(0));
+        if !self.schedule.is_due(&self.log, &shards) {
+            return;
+        }
+        let log = self.log.clone();
+        let is_complete = tasks::run_or_panic(move || log.begin_renewal()).await;
+        let with_last = |id| (id, self.log.group_state(id).last);
+        let groups = groups.iter().map(|group| with_last(group.id())).collect();
+        self.running = Some(RunningCompaction { groups, is_complete });
+    }
+}
+
+/// Marks the newest segment, once the cluster's format has that file. Blocks the calling thread.
+pub(crate) fn mark_newest_segment(log: &Log, groups: &GroupTable) {
+    if groups.meta().shard().meta(|meta| meta.supports(FormatFeature::NewestMark))
+        && let Err(error) = log.mark_newest_segment()
+    {
+        tracing::warn!(%error, "newest segment is not marked yet");
     }
 }
 

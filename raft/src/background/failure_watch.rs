@@ -70,7 +70,7 @@ mod tests {
 
     use super::*;
     use crate::limits::SEGMENT_BYTES_MIN;
-    use crate::local_node::options::NodeOptions;
+    use crate::local_node::NodeOptions;
     use crate::node::Node;
 
     #[tokio::test]

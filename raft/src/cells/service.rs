@@ -1,26 +1,38 @@
 //! Takes the requests of operators and of other cells to the node that answers them.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use switchboard_engine::limits::{ADDRESS_BYTES_MAX, CELLS_MAX, NAME_BYTES_MAX};
-use switchboard_engine::{CellId, CellMap, CellPhase, FormatFeature, META_GROUP, ShardRange};
+use switchboard_engine::{
+    CellId, CellMap, CellPhase, FormatFeature, META_GROUP, ShardRange,
+    limits::{ADDRESS_BYTES_MAX, CELLS_MAX, NAME_BYTES_MAX},
+};
+use tokio::sync::Mutex;
 
-use super::changes::{CellEditor, check_serving, find_cell};
-use super::lost_shards::LostShards;
-use super::map::{ReplicatedMap, format_too_old};
-use super::recovery_lock::RecoveryLock;
-use super::removal::{CellRemoval, find_heir};
-use super::reports::CellReporter;
-use super::resume::CellResumption;
-use crate::cell_client::{CellClient, call_address};
-use crate::cell_protocol::CellError::{self, Refused};
-use crate::cell_protocol::{CellChange, CellReport, CellRequest, encode_response};
-use crate::hand_over::{CopySource, HandOverMonitor};
-use crate::limits::{CELL_CHANGE_WAIT_MAX, CELL_DEVICE_URLS_MAX};
-use crate::local_node::{GroupOpener, GroupTable, LocalNode};
-use crate::read::barrier::Consistency;
+use super::{
+    changes::{CellEditor, check_serving, find_cell},
+    lost_shards::LostShards,
+    map::{ReplicatedMap, format_too_old},
+    removal::{CellRemoval, find_heir},
+    reports::CellReporter,
+    resume::CellResumption,
+};
+use crate::{
+    cell_client::{CellClient, call_address},
+    cell_protocol::{
+        CellChange,
+        CellError::{self, Refused},
+        CellReport, CellRequest, encode_response,
+    },
+    hand_over::{CopySource, HandOverMonitor},
+    limits::{CELL_CHANGE_WAIT_MAX, CELL_DEVICE_URLS_MAX},
+    local_node::{GroupOpener, GroupTable, LocalNode},
+    read::Consistency,
+};
 
 /// Answers requests about cells, or forwards them.
 pub(crate) struct CellService {
@@ -317,4 +329,67 @@ fn check_name(name: &str) -> Result<(), CellError> {
     let rule = format!("must be 1 to {NAME_BYTES_MAX} letters, digits, `-`, `_` or `.`");
     let shown = name.escape_debug().to_string();
     is_name.then_some(()).ok_or_else(|| Refused(format!("invalid name `{shown:.80}`: {rule}")))
+}
+
+struct FinishedRecovery {
+    change: CellChange,
+    lost_shards: Vec<u32>,
+    /// The requests with a lower number arrived before the recovery ended.
+    arrivals: u64,
+}
+
+/// Runs `resume` and `remove` one at a time, because they would undo each other's steps.
+#[derive(Default)]
+pub(super) struct RecoveryLock {
+    arrivals: AtomicU64,
+    /// The lock is held for a whole recovery.
+    last: Mutex<Option<FinishedRecovery>>,
+}
+
+impl RecoveryLock {
+    /// Returns the shards that start empty.
+    ///
+    /// A recovery goes on after its caller's timeout. A retry that has waited for it gets its
+    /// result, because a second run would find no lost shard to report.
+    pub(super) async fn run(
+        &self,
+        change: &CellChange,
+        recovery: BoxFuture<'_, Result<Vec<u32>, CellError>>,
+    ) -> Result<Vec<u32>, CellError> {
+        let number = self.arrivals.fetch_add(1, Ordering::Relaxed);
+        let mut last = self.last.lock().await;
+        if let Some(finished) = &*last
+            && finished.change == *change
+            && number < finished.arrivals
+        {
+            return Ok(finished.lost_shards.clone());
+        }
+        let lost_shards = recovery.await?;
+        *last = Some(FinishedRecovery {
+            change: change.clone(),
+            lost_shards: lost_shards.clone(),
+            arrivals: self.arrivals.load(Ordering::Relaxed),
+        });
+        Ok(lost_shards)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::{FutureExt, future};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_retry_during_a_removal_learns_its_lost_shards_and_a_later_command_does_not() {
+        let lock = RecoveryLock::default();
+        let change = CellChange::Remove { names: vec!["b".into()], force: true };
+        let slow_removal = tokio::task::yield_now().map(|()| Ok(vec![3]));
+        let repeat = || lock.run(&change, future::ok(Vec::new()).boxed());
+
+        let (first, retry) = future::join(lock.run(&change, slow_removal.boxed()), repeat()).await;
+        assert_eq!(first.unwrap(), [3]);
+        assert_eq!(retry.unwrap(), [3]);
+        assert!(repeat().await.unwrap().is_empty());
+    }
 }

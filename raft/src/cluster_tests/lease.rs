@@ -5,7 +5,7 @@ use switchboard_engine::META_GROUP;
 
 use super::{LocalCluster, wait_until};
 use crate::group::Group;
-use crate::read::barrier::Consistency;
+use crate::read::Consistency;
 
 fn reads_at_once(group: &Group) -> bool {
     group.barrier(Consistency::Lease).now_or_never().is_some_and(|read| read.is_ok())

@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use crate::NodeId;
 use crate::group::Group;
 use crate::limits::SEGMENT_BYTES_MIN;
-use crate::local_node::options::NodeOptions;
+use crate::local_node::NodeOptions;
 use crate::node::Node;
 use crate::openraft::convert::to_engine;
 use crate::openraft::snapshot::SnapshotFile;

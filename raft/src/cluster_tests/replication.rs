@@ -21,7 +21,7 @@ use crate::openraft::convert::to_raft;
 use crate::openraft::transport::{PeerRequest, PeerResponse};
 use crate::openraft::types::{RaftEntry, RaftPayload, RaftVote};
 use crate::planted_bugs;
-use crate::read::barrier::Consistency;
+use crate::read::Consistency;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_replicas_agree_and_survive_their_leader() {

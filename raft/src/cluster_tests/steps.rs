@@ -20,7 +20,7 @@ use crate::NodeId;
 use crate::executor::{StepBatch, StepRefusal, StepRequest, StepStop, StepTickets, StepTime};
 use crate::group::Group;
 use crate::limits::{EXECUTOR_TURN, SLOW_STEPS_MAX, STEP_ANSWER_TIME};
-use crate::read::barrier::Consistency;
+use crate::read::Consistency;
 
 const COUNTER: &[u8] = b"counter";
 

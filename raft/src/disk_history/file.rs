@@ -12,7 +12,7 @@ use switchboard_engine::fs::{Files, read_whole, write_atomic};
 use switchboard_engine::log::{FileError, LogOpenError};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::runs::{DiskMark, NodeRuns};
+use super::{DiskMark, NodeRuns};
 use crate::NodeId;
 use crate::limits::DISK_HISTORY_BYTES_MAX;
 

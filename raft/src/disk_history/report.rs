@@ -5,7 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use switchboard_engine::codec::{ByteReader, put_count};
 use switchboard_engine::{DecodeError, GroupId};
 
-use super::runs::{DiskMark, NodeRuns};
+use super::{DiskMark, NodeRuns};
 use crate::NodeId;
 
 const VERSION: u8 = 1;

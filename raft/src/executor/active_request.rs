@@ -16,8 +16,8 @@ use tokio::{sync::oneshot, time::Instant};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
+    StepAnswer, StepRefusal, StepRequest, StepStop,
     held_keys::{HeldKeys, KeyHold},
-    request::{StepAnswer, StepRefusal, StepRequest, StepStop},
     rounds::{FinishedStep, Rounds, ShardSample, StepDelay},
     slow::{SharedKeys, SlowLane, SlowStep, StepOutput, run_step},
     stored_replies::{RoundNumber, StoredReply},

@@ -12,7 +12,7 @@ use switchboard_engine::{
     steps::{NewStoredReplies, OriginId, find_stored_replies},
 };
 
-use crate::time::micro_clock::{MicroClock, to_unix_us};
+use crate::time::{MicroClock, to_unix_us};
 
 /// The origin whose stored replies hold the bound. The ids of real origins are random.
 const BOUND_ORIGIN: OriginId = *b"switchboard-time";

@@ -10,10 +10,9 @@ use switchboard_engine::{
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
+    AfterCommit, CommitCertainty, ShardLeader, StepRefusal, StepRequest, StepStop, StepTickets,
     clock::StepClock,
-    leader::ShardLeader,
-    proposed_keys::ProposedKeys,
-    request::{AfterCommit, CommitCertainty, StepRefusal, StepRequest, StepStop, StepTickets},
+    held_keys::ProposedKeys,
     slow::StepOutput,
     stored_replies::{OriginReplies, RoundNumber, StoredReply},
 };

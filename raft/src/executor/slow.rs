@@ -23,9 +23,9 @@ use switchboard_engine::{
 use tokio::sync::Semaphore;
 
 use super::{
+    StepBatch, StepRefusal,
     clock::{StepClock, StepTime},
     held_keys::{HeldKeys, KeyHold},
-    request::{StepBatch, StepRefusal},
 };
 use crate::{
     limits::{REPLY_BUFFER_BYTES, SLOW_STEPS_MAX},

@@ -16,11 +16,9 @@ use tokio::{
 };
 
 use super::{
+    CommitCertainty, CommitOutcome, PendingCommit, ShardLeader, StepAnswer, StepRequest, StepStop,
     active_request::{ActiveRequest, ExecutorTurn},
-    held_keys::HeldKeys,
-    leader::{CommitOutcome, PendingCommit, ShardLeader},
-    proposed_keys::ProposalGuard,
-    request::{CommitCertainty, StepAnswer, StepRequest, StepStop},
+    held_keys::{HeldKeys, ProposalGuard},
     rounds::{Rounds, StepDelay},
     slow::{SlowLane, StepOutput},
 };

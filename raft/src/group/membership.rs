@@ -27,7 +27,7 @@ use crate::openraft::catch_ups::CatchUpProgress;
 use crate::openraft::convert::to_engine;
 use crate::openraft::transport::{PeerRequest, PeerResponse};
 use crate::openraft::types::{CommittedLeaderId, TypeConfig};
-use crate::read::barrier::Consistency;
+use crate::read::Consistency;
 use crate::tasks::join_all;
 use crate::{NodeId, planted_bugs};
 

@@ -1,27 +1,37 @@
 //! The task that judges this node, ten times a second.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
-use futures::stream::{FuturesUnordered, StreamExt};
-use switchboard_engine::log::SpaceLevel;
+use futures::{
+    future::BoxFuture,
+    stream::{FuturesUnordered, StreamExt},
+};
+use switchboard_engine::log::{SpaceLevel, WriteProgress};
 use tokio::time::{MissedTickBehavior, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::disk::DiskWatch;
-use super::links::PeerLinks;
-use super::outages::PeerOutages;
-use super::report::{HealthReport, ReplicaReport};
-use super::sickness::{HealthFinding, Sickness};
-use super::view::{HashVerdict, HealthBoard, HealthView, is_majority};
-use crate::admission::DiskState;
-use crate::group::Group;
-use crate::limits::{DISK_SPACE_INTERVAL, LINK_CUT_AFTER, RECOVERY_TIME};
-use crate::local_node::{GroupTable, LocalNode};
-use crate::{NodeId, planted_bugs};
+use super::{
+    HealthFinding, Sickness,
+    links::{PeerLinks, PeerOutages},
+    report::{HealthReport, ReplicaReport},
+    view::{HashVerdict, HealthBoard, HealthView, is_majority},
+};
+use crate::{
+    NodeId,
+    admission::DiskState,
+    group::Group,
+    limits::{
+        DISK_SLOW_AFTER, DISK_SLOW_MEMORY, DISK_SPACE_INTERVAL, DISK_STALLED_AFTER, LINK_CUT_AFTER,
+        RECOVERY_TIME,
+    },
+    local_node::{GroupTable, LocalNode},
+    planted_bugs,
+};
 
 /// A peer, and its answer if it gave one in time.
 type PollOutcome = (NodeId, Option<Option<Bytes>>);
@@ -223,5 +233,45 @@ fn judge_replica(group: &Group, view: &HealthView, disk: DiskState) -> Option<Si
         Some(Sickness::Damaged { group: Some(id), detail })
     } else {
         (verdict == Some(HashVerdict::Undecided)).then_some(Sickness::ReplicasDiffer { group: id })
+    }
+}
+
+/// Watches whether the log's writes advance. All times are those of the monitor's ticks.
+#[derive(Default)]
+pub(super) struct DiskWatch {
+    syncs: u64,
+    /// When the log was last seen idle, or had finished a sync.
+    advanced_at: Duration,
+    slow_at: Option<Duration>,
+    stalled_at: Option<Duration>,
+}
+
+impl DiskWatch {
+    pub(super) fn observe(&mut self, progress: WriteProgress, now: Duration) {
+        let has_synced = std::mem::replace(&mut self.syncs, progress.syncs) != progress.syncs;
+        if has_synced || !progress.is_busy || planted_bugs::STALL_GOES_UNSEEN.is_planted() {
+            self.advanced_at = now;
+        }
+        if now - self.advanced_at >= DISK_SLOW_AFTER {
+            self.slow_at = Some(now);
+        }
+        if self.is_stalled(now) {
+            self.stalled_at = Some(now);
+        }
+    }
+
+    pub(super) fn is_stalled(&self, now: Duration) -> bool {
+        now - self.advanced_at >= DISK_STALLED_AFTER
+    }
+
+    /// Stays true between the syncs of a disk that stalls in each, so that its alarm does not flap.
+    pub(super) fn has_stalled_recently(&self, now: Duration) -> bool {
+        self.stalled_at.is_some_and(|at| now - at < DISK_SLOW_MEMORY)
+    }
+
+    /// Whether a sync has recently taken long. Peers learn this before their own disks count as
+    /// stalled, so none steps back for a disk that is as slow as its own.
+    pub(super) fn is_slow(&self, now: Duration) -> bool {
+        self.slow_at.is_some_and(|at| now - at < DISK_SLOW_MEMORY)
     }
 }

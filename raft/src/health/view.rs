@@ -8,9 +8,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use switchboard_engine::GroupId;
 
+use super::HealthFinding;
 use super::links::LinkedPeers;
 use super::report::{HealthReport, ReplicaReport};
-use super::sickness::HealthFinding;
 use crate::NodeId;
 use crate::replica_health::{OtherVoters, StateDigest};
 

@@ -11,7 +11,7 @@ use switchboard_engine::fs::{read_whole, write_atomic};
 use switchboard_engine::log::{FileError, LogOpenError};
 use switchboard_engine::owner::IMPORT_FILE;
 
-use super::options::NodeOptions;
+use super::NodeOptions;
 use crate::NodeId;
 
 const TITLE: &str = "switchboard store import v1";

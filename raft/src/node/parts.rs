@@ -15,7 +15,7 @@ use switchboard_engine::{CompactionSchedule, META_GROUP, hold_data_dir};
 use tokio::sync::{Notify, watch};
 
 use crate::background::checkpointer::{CheckpointPolicy, Checkpointer};
-use crate::background::compactor::{Compactor, mark_newest_segment};
+use crate::background::checkpointer::{Compactor, mark_newest_segment};
 use crate::background::disk_reports::DiskReports;
 use crate::background::failure_watch::find_unreadable_format;
 use crate::background::{
@@ -26,7 +26,7 @@ use crate::disk_history::DiskHistory;
 use crate::error::{NodeFailure, NodeOpenError};
 use crate::hand_over::{CopyInstaller, CopySource, HandOverMonitor, ShardCopier, StepProposer};
 use crate::health::{HealthBoard, HealthMonitor};
-use crate::local_node::options::NodeOptions;
+use crate::local_node::NodeOptions;
 use crate::local_node::{GroupOpener, GroupTable, ImportMark, LocalNode};
 use crate::openraft::snapshot::SnapshotDir;
 use crate::replicas::bootstrap::Bootstrap;

@@ -12,30 +12,40 @@
 //! the truncation in the same log, so it cannot become durable first. Installing a snapshot flushes
 //! the log first, so that earlier truncations and purges are durable.
 
-use std::fmt::Debug;
-use std::io;
-use std::ops::{Bound, Range, RangeBounds, RangeInclusive};
-use std::sync::{Arc, OnceLock};
+use std::{
+    fmt::Debug,
+    io,
+    ops::{Bound, Range, RangeBounds, RangeInclusive},
+    sync::{Arc, OnceLock},
+};
 
 use futures::stream::{self, Stream};
-use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
-use openraft::{OptionalSend, RaftLogReader};
+use openraft::{
+    OptionalSend, RaftLogReader,
+    storage::{IOFlushed, LogState, RaftLogStorage},
+};
 use parking_lot::Mutex;
-use switchboard_engine::log::{AppendError, Log, PinnedEntry, Record};
-use switchboard_engine::{GroupId, LogId};
-use tokio::sync::oneshot;
+use switchboard_engine::{
+    GroupId, LogId,
+    log::{AppendCallback, AppendError, Log, PinnedEntry, Record},
+};
+use tokio::{sync::oneshot, time::Instant};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::codec::{decode_vote, encode_vote};
-use super::convert::{entry_to_raft, payload_to_engine, to_engine, to_raft};
-use super::election_pause::ElectionPause;
-use super::loop_writer::LoopWriter;
-use super::types::{EntryData, RaftEntry, RaftLogId, RaftPayload, RaftVote, TypeConfig};
-use crate::limits::{
-    APPEND_BYTES_MAX, APPLY_READ_BYTES_MAX, CATCH_UP_PIECE_ENTRIES, DAMAGED_ENTRY_RETRY_PAUSE,
+use super::{
+    codec::{decode_vote, encode_vote},
+    convert::{entry_to_raft, payload_to_engine, to_engine, to_raft},
+    election_pause::ElectionPause,
+    types::{EntryData, RaftEntry, RaftLogId, RaftPayload, RaftVote, TypeConfig},
 };
-use crate::overlap::Overlap;
-use crate::{planted_bugs, tasks};
+use crate::{
+    limits::{
+        APPEND_BYTES_MAX, APPLY_READ_BYTES_MAX, BUSY_LOOP_PAUSE, CATCH_UP_PIECE_ENTRIES,
+        DAMAGED_ENTRY_RETRY_PAUSE, IDLE_TURN_MAX,
+    },
+    overlap::Overlap,
+    planted_bugs, tasks,
+};
 
 /// One group's part of the node's log.
 #[derive(Clone)]
@@ -351,4 +361,40 @@ fn read_pinned(entries: &[PinnedEntry]) -> io::Result<Vec<RaftEntry>> {
 
 fn invalid_data_error(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
+}
+
+/// Writes a group's entries on its own event loop, while that loop has little else to do.
+///
+/// The write waits for the end of the loop's turn. By then, a leader has sent the entry to its
+/// followers, and the other groups of the loop have added their entries to the same write.
+pub(crate) struct LoopWriter {
+    /// Until this time, the log's own thread writes. The lock is held for one access.
+    busy_until: Mutex<Instant>,
+    overlap: Arc<Overlap>,
+    _in_use: TaskTrackerToken,
+}
+
+impl LoopWriter {
+    pub(crate) fn new(overlap: Arc<Overlap>, in_use: TaskTrackerToken) -> Self {
+        Self { busy_until: Mutex::new(Instant::now()), overlap, _in_use: in_use }
+    }
+
+    pub(crate) fn append(self: &Arc<Self>, log: &Log, records: Vec<Record>, done: AppendCallback) {
+        let appended_at = Instant::now();
+        if self.overlap.is_active() || appended_at < *self.busy_until.lock() {
+            return log.append(records, done);
+        }
+        let Some(write) = log.append_deferred(records, done) else { return };
+        let this = self.clone();
+        tokio::spawn(async move {
+            tokio::task::yield_now().await;
+            let now = Instant::now();
+            if now - appended_at <= IDLE_TURN_MAX {
+                write.write();
+            } else {
+                drop(write);
+                *this.busy_until.lock() = now + BUSY_LOOP_PAUSE;
+            }
+        });
+    }
 }

@@ -15,7 +15,6 @@
 
 mod file;
 mod pipe;
-mod progress;
 mod streams;
 #[cfg(test)]
 mod tests;
@@ -32,10 +31,10 @@ use switchboard_engine::fs::{Files, OpenMode};
 use switchboard_engine::{ExportError, ExportHeader, GroupId, LogId, Shard};
 use tokio_util::task::TaskTracker;
 
+pub(crate) use self::file::FileProgress;
 pub(crate) use self::file::FileStream;
 use self::file::TemporaryFile;
 use self::pipe::SnapshotPipe;
-pub(crate) use self::progress::FileProgress;
 use self::streams::{PipeOwner, StreamedImport};
 use super::convert::{decode_stored_membership, to_raft};
 use super::types::{SnapshotMeta, TypeConfig};

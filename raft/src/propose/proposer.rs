@@ -7,26 +7,36 @@
 //! - A leader that is cut off submits nothing. The outcome of its entry in flight is unknown, and
 //!   the queued proposals fail without effect.
 
-use std::collections::VecDeque;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::{
+    collections::VecDeque,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use switchboard_engine::Command;
-use tokio::sync::Notify;
-use tokio::time::{Instant, timeout, timeout_at};
-
-use super::entry_size::EntrySizeLimit;
-use super::queue::{
-    EntryDue, FilledEntry, ProposalQueue, QueueBounds, QueueUsage, QueuedProposal, report_outcome,
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout, timeout_at},
 };
-use super::replies::PendingReplies;
-use crate::entry_sink::{CommitFuture, EntryOutcome, EntrySink};
-use crate::error::{OverloadReason, Overloaded, ProposeError};
-use crate::limits;
-use crate::overlap::Overlap;
-use crate::time::log_time::LogTime;
+
+use super::{
+    queue::{
+        EntryDue, FilledEntry, ProposalQueue, QueueBounds, QueueUsage, QueuedProposal,
+        report_outcome,
+    },
+    replies::PendingReplies,
+};
+use crate::{
+    entry_sink::{CommitFuture, EntryOutcome, EntrySink},
+    error::{OverloadReason, Overloaded, ProposeError},
+    limits::{self, ENTRY_BYTES_MAX, ENTRY_BYTES_SLOW, SLOW_COMMIT},
+    overlap::Overlap,
+    time::log_time::LogTime,
+};
 
 /// Counters of a group's proposer since its start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -352,5 +362,58 @@ impl Proposer {
             .clamp(limits::OVERLOADED_RETRY_MIN, limits::OVERLOADED_RETRY_MAX);
         let reason = OverloadReason::QueueFull { commands: usage.commands, bytes: usage.bytes };
         Overloaded { retry_after, reason }
+    }
+}
+
+/// The current entry size limit, in bytes. An entry that has reached it accepts no more commands.
+///
+/// A full entry needs most of a second on a link of 10 Mbit/s, and the entries of all groups share
+/// the link. Smaller entries are committed sooner. This matters because callers wait for the
+/// commit, and because entries on the link delay the heartbeats of other groups.
+pub(super) struct EntrySizeLimit(AtomicUsize);
+
+impl EntrySizeLimit {
+    pub(super) fn new() -> Self {
+        Self(AtomicUsize::new(ENTRY_BYTES_MAX))
+    }
+
+    pub(super) fn bytes_max(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    /// Halves the size after a slow commit. Doubles it after a commit that took less than a third
+    /// of [`SLOW_COMMIT`].
+    pub(super) fn adapt(&self, commit_duration: Duration) {
+        let bytes = self.bytes_max();
+        let adapted = if commit_duration > SLOW_COMMIT {
+            bytes / 2
+        } else if commit_duration < SLOW_COMMIT / 3 {
+            bytes * 2
+        } else {
+            return;
+        };
+        self.0.store(adapted.clamp(ENTRY_BYTES_SLOW, ENTRY_BYTES_MAX), Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_shrink_while_commits_are_slow_and_grow_again() {
+        let size = EntrySizeLimit::new();
+        size.adapt(SLOW_COMMIT);
+        assert_eq!(size.bytes_max(), ENTRY_BYTES_MAX);
+        size.adapt(SLOW_COMMIT * 2);
+        assert_eq!(size.bytes_max(), ENTRY_BYTES_MAX / 2);
+        for _ in 0..10 {
+            size.adapt(SLOW_COMMIT * 2);
+        }
+        assert_eq!(size.bytes_max(), ENTRY_BYTES_SLOW);
+        for _ in 0..10 {
+            size.adapt(SLOW_COMMIT / 10);
+        }
+        assert_eq!(size.bytes_max(), ENTRY_BYTES_MAX);
     }
 }

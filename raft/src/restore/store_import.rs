@@ -21,7 +21,7 @@ use super::{
     VerifyError, choose_start,
 };
 use crate::local_node::ImportMark;
-use crate::local_node::options::NodeOptions;
+use crate::local_node::NodeOptions;
 use crate::openraft::snapshot::SnapshotDir;
 
 /// The id of a cluster that is not founded yet.

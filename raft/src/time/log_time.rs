@@ -21,8 +21,8 @@ use parking_lot::Mutex;
 use switchboard_engine::timekeeper::{ClockSample, TimeReading, Timekeeper};
 use switchboard_engine::{Calendar, Command};
 
+use super::MicroClock;
 use super::clocks::{ClockReading, ClusterClocks, MedianClock};
-use super::micro_clock::MicroClock;
 use crate::limits::CLOCK_STEADY_MIN;
 use crate::{NodeId, planted_bugs};
 

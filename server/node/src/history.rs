@@ -3,7 +3,6 @@
 //! Events do not pass through Raft, because they matter most while there is no majority. Each node
 //! records what it sees, and copies the events of the others.
 
-pub(crate) mod calls;
 mod file;
 #[cfg(test)]
 mod tests;
@@ -14,10 +13,12 @@ use parking_lot::Mutex;
 use switchboard_api::v1::{self, ClusterEvent};
 use switchboard_engine::Clock;
 use switchboard_raft::NodeId;
-use switchboard_service::log_lines::printable_line;
+use switchboard_service::{grpc::Caller, log_lines::printable_line};
+use tonic::Status;
+
+use crate::limits::{EVENT_LOG_INTERVAL, EVENT_MERGE_TIME, EVENT_TEXT_CHARS_MAX, EVENTS_MAX};
 
 pub use self::file::HistoryFileError;
-use crate::limits::{EVENT_LOG_INTERVAL, EVENT_MERGE_TIME, EVENT_TEXT_CHARS_MAX, EVENTS_MAX};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventKind {
@@ -251,5 +252,46 @@ fn log_event(event: &ClusterEvent, is_warning: bool) {
         tracing::warn!(event = kind, node, caller, error, count, "{text}");
     } else {
         tracing::info!(event = kind, node, caller, count, "{text}");
+    }
+}
+
+/// Records `event` when `call` has ended, or when its caller has left before that.
+pub async fn record_call<T>(
+    history: &ClusterHistory,
+    caller: &Caller,
+    event: impl Into<Option<NewEvent>>,
+    call: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    let event = event.into().map(|event| event.by(name_caller(caller)));
+    let mut pending = PendingEvent { history, event };
+    pending.set_error("the caller has left, and the outcome is unknown");
+    let result = call.await;
+    pending.set_error(result.as_ref().err().map_or("", Status::message));
+    result
+}
+
+pub fn name_caller(caller: &Caller) -> &str {
+    caller.name().unwrap_or("a caller without a certificate")
+}
+
+/// Records its event when it is dropped.
+struct PendingEvent<'a> {
+    history: &'a ClusterHistory,
+    event: Option<NewEvent>,
+}
+
+impl PendingEvent<'_> {
+    fn set_error(&mut self, error: &str) {
+        if let Some(event) = &mut self.event {
+            error.clone_into(&mut event.error);
+        }
+    }
+}
+
+impl Drop for PendingEvent<'_> {
+    fn drop(&mut self) {
+        if let Some(event) = self.event.take() {
+            self.history.record(event);
+        }
     }
 }

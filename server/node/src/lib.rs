@@ -41,7 +41,7 @@ pub use self::{
         client_news::{
             ChannelPrefixes, ClientNews, PendingReceivers, RedisPort, SubscriptionCounts,
         },
-        forwarding::{Forwarder, PendingAnswer, RpcTable, held_request::HoldRule},
+        forwarding::{Forwarder, HoldRule, PendingAnswer, RpcTable},
         holding::{AttemptVerdict, CallHolder, Destination, LeaderCall, PendingOutcomes, Reach},
         leaders::Leaders,
         memory_watch::estimate_memory,
@@ -72,10 +72,7 @@ pub use self::{
         values::serve_writes,
     },
     health::{NodeHealth, describe_alarm},
-    history::{
-        ClusterHistory, EventKind, HistoryFileError, NewEvent,
-        calls::{name_caller, record_call},
-    },
+    history::{ClusterHistory, EventKind, HistoryFileError, NewEvent, name_caller, record_call},
     responses::{
         ResponseStream, StreamSender, end_with_error, end_with_shutdown_error, fit_nodes,
         fit_processes, spawn_stream,
@@ -85,8 +82,10 @@ pub use self::{
         NodeValues,
         error::{ValueCallError, ValueResult},
         read::LocalReader,
-        steps::{ClientSteps, KeyPlacement, PendingSteps, StepCounts, StepDecoder},
-        tickets::{TicketBook, TicketRange},
+        steps::{
+            ClientSteps, KeyPlacement, PendingSteps, StepCounts, StepDecoder, TicketBook,
+            TicketRange,
+        },
         traffic::TrafficHistory,
         view::{
             ChangedValue, DataSelection, ListedValue, NamespaceTotals, ShardPage, ShardScan,

@@ -14,7 +14,6 @@ mod memory;
 pub(crate) mod read;
 mod scan;
 pub(crate) mod steps;
-pub(crate) mod tickets;
 pub(crate) mod traffic;
 mod turns;
 pub(crate) mod view;
@@ -47,8 +46,10 @@ use self::{
     error::ValueCallError,
     memory::ValueMemory,
     read::load,
-    steps::{ClientSteps, KeyPlacement, PendingSteps, SplitLossHistory, StepDecoder, StepRouter},
-    tickets::TicketBook,
+    steps::{
+        ClientSteps, KeyPlacement, PendingSteps, SplitLossHistory, StepDecoder, StepRouter,
+        TicketBook,
+    },
     traffic::TrafficHistory,
     view::{ChangedValue, DataSelection, WatchFilter, key_in_scope},
 };

@@ -21,7 +21,6 @@
 
 pub mod addresses;
 mod announce;
-mod base64_text;
 pub mod config;
 mod file_changes;
 pub mod grpc;
@@ -37,10 +36,42 @@ pub mod tls;
 pub mod traces;
 pub mod url;
 
+use base64::{DecodeError, Engine as _, engine::general_purpose::STANDARD_NO_PAD};
+
 pub use announce::{announce, notify_service_manager, ready};
-pub use base64_text::decode_base64;
 pub use file_changes::FileChanges;
 pub use signals::shut_down_on_signals;
 pub use switchboard_service::{
     BindError, Readiness, Shutdown, bind, budget, connections, event_loops, rpcs, tasks,
 };
+
+/// Decodes base64 in either alphabet, with or without padding and line breaks.
+///
+/// # Errors
+/// When `text` is base64 in none of these forms.
+pub fn decode_base64(text: &str) -> Result<Vec<u8>, DecodeError> {
+    let to_standard = |byte| match byte {
+        b'-' => Some(b'+'),
+        b'_' => Some(b'/'),
+        b'\r' | b'\n' => None,
+        byte => Some(byte),
+    };
+    let unpadded = text.trim_end_matches(['=', '\r', '\n']);
+    STANDARD_NO_PAD.decode(unpadded.bytes().filter_map(to_standard).collect::<Vec<_>>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_spelling_gives_the_same_bytes() {
+        for text in ["+/8=", "+/8", "-_8=", "-_8", "+/\r\n8=\n"] {
+            assert_eq!(decode_base64(text).unwrap(), [0xfb, 0xff], "{text}");
+        }
+        // A form turns `+` into a space, so a space must not be skipped.
+        for text in [" /8=", "A", "AA=A", "?"] {
+            assert!(decode_base64(text).is_err(), "{text}");
+        }
+    }
+}

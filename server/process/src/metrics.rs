@@ -4,16 +4,16 @@
 //! process, `/metrics` of each server shows the metrics of all servers.
 
 mod process_metrics;
-mod source;
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock, Weak};
 
+use metrics::{describe_gauge, gauge};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+use parking_lot::Mutex;
 
-pub use self::{
-    process_metrics::read_resident_bytes,
-    source::{report_at_scrapes, report_health},
-};
+use crate::Readiness;
+
+pub use self::process_metrics::read_resident_bytes;
 
 /// Buckets of histograms whose name ends in `_seconds`: 50 µs to 10 s.
 const SECONDS_BUCKETS: &[f64] = &[
@@ -57,12 +57,62 @@ pub fn render() -> String {
     let recorder = recorder();
     process_metrics::update();
     recorder.render()
-        + &source::render()
+        + &render_sources()
         + &process_metrics::render_cpu_seconds().unwrap_or_default()
+}
+
+type ReportMetrics = dyn Fn() + Send + Sync;
+
+/// The sources of all servers in this process. Locked during a scrape, so that no scrape keeps a
+/// dropped source alive for another.
+///
+/// The global recorder keeps every series until the process ends. A source writes to a new recorder
+/// each time, so a series disappears with its subject, such as a replica that has moved away.
+static SOURCES: Mutex<Vec<Weak<ReportMetrics>>> = Mutex::new(Vec::new());
+
+/// Calls `report` at each scrape, until the future is dropped. `report` describes and sets its
+/// metrics with the usual macros. No other code may use their names.
+pub async fn report_at_scrapes(report: impl Fn() + Send + Sync + 'static) {
+    let source: Arc<ReportMetrics> = Arc::new(report);
+    {
+        let mut sources = SOURCES.lock();
+        sources.retain(|source| source.strong_count() > 0);
+        sources.push(Arc::downgrade(&source));
+    }
+    std::future::pending().await
+}
+
+/// Reports whether a server is ready, and the names of its alarms, until the future is dropped.
+/// `server` is `store`, `chat` or `gateway`.
+pub async fn report_health(
+    server: &'static str,
+    readiness: Readiness,
+    alarm_names: impl Fn() -> Vec<&'static str> + Send + Sync + 'static,
+) {
+    report_at_scrapes(move || {
+        describe_gauge!("switchboard_ready", "1 while /readyz answers 200, otherwise 0.");
+        describe_gauge!("switchboard_alarm", "1 for each alarm that is raised.");
+        gauge!("switchboard_ready", "server" => server).set(u8::from(readiness.is_ready()));
+        for name in alarm_names() {
+            gauge!("switchboard_alarm", "server" => server, "alarm" => name).set(1);
+        }
+    })
+    .await;
+}
+
+/// Returns the metrics of all sources in the text format of Prometheus.
+fn render_sources() -> String {
+    let recorder = PrometheusBuilder::new().build_recorder();
+    metrics::with_local_recorder(&recorder, || {
+        SOURCES.lock().iter().filter_map(Weak::upgrade).for_each(|report| report());
+    });
+    recorder.handle().render()
 }
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
+
     use super::*;
 
     #[test]
@@ -80,5 +130,23 @@ mod tests {
         assert_eq!(has_memory, cfg!(target_os = "linux"), "{text}");
         assert!(text.contains("process_open_fds"), "{text}");
         assert!(text.contains("# TYPE process_cpu_seconds_total counter"), "{text}");
+    }
+
+    #[test]
+    fn a_series_disappears_with_its_subject_and_with_its_server() {
+        let readiness = Readiness::new();
+        let alarms = Arc::new(Mutex::new(vec!["clock"]));
+        let names = alarms.clone();
+        let mut server =
+            Box::pin(report_health("a", readiness.clone(), move || names.lock().clone()));
+        assert!(server.as_mut().now_or_never().is_none());
+        assert!(render_sources().contains("switchboard_ready{server=\"a\"} 0\n"));
+        assert!(render_sources().contains("switchboard_alarm{server=\"a\",alarm=\"clock\"} 1\n"));
+        readiness.set(true);
+        alarms.lock().clear();
+        assert!(render_sources().contains("switchboard_ready{server=\"a\"} 1\n"));
+        assert!(!render_sources().contains("switchboard_alarm"));
+        drop(server);
+        assert!(!render_sources().contains("switchboard_ready"));
     }
 }

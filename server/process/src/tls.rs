@@ -8,15 +8,22 @@
 //! ```
 
 mod authority;
-mod credential_files;
-mod expiry_alarm;
 mod identity;
+
+use std::{path::PathBuf, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+use switchboard_service::{
+    CertificateDates, CredentialsError, explain_nearest_expiry, limits::EXPIRY_CHECK_INTERVAL,
+    unix_seconds,
+};
+use switchboard_transport::Credentials;
+
+use crate::config::Faults;
 
 pub use authority::{
     CertificateAuthority, CertificateError, CertificateRequest, IssuedCertificate,
 };
-pub use credential_files::CredentialFiles;
-pub use expiry_alarm::report_expiry;
 pub use identity::{Identity, ReloadError};
 pub use switchboard_service::{
     CertificateDates, CertificateRole, CredentialsError, ProcessCertificate, UnknownRoleError,
@@ -32,4 +39,79 @@ pub fn install_provider() {
 
 pub(crate) fn build_provider() -> rustls::crypto::CryptoProvider {
     switchboard_transport::prefer_fast_curves(rustls::crypto::aws_lc_rs::default_provider())
+}
+
+const HEADING: &str = "Certificates between processes";
+
+crate::settings! {
+    /// The files with which a process proves its identity to other processes. Either all of them
+    /// are set, or none.
+    ///
+    /// Each server's configuration embeds this struct with `#[serde(flatten)]`.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default)]
+    pub struct CredentialFiles {
+        /// PEM file with the certificates of the CAs of the cluster. Without it, connections
+        /// between processes are not encrypted.
+        #[flag(heading = HEADING)]
+        pub cluster_ca: Option<PathBuf>,
+        /// PEM file with the certificate of this process, for example from `switchboard cert
+        /// issue`; reloaded when it changes.
+        ///
+        /// The process uses it for both incoming and outgoing connections.
+        #[flag(heading = HEADING)]
+        pub cluster_cert: Option<PathBuf>,
+        /// PEM file with the private key of `cluster_cert`.
+        #[flag(heading = HEADING)]
+        pub cluster_key: Option<PathBuf>,
+    }
+}
+
+impl CredentialFiles {
+    /// Whether processes use certificates instead of plain text.
+    #[must_use]
+    pub fn are_set(&self) -> bool {
+        self.cluster_ca.is_some()
+    }
+
+    /// Checks that either all files are set, or none.
+    pub fn validate(&self, faults: &mut Faults) {
+        let set = [&self.cluster_ca, &self.cluster_cert, &self.cluster_key].map(Option::is_some);
+        let is_complete = set == [set[0]; 3];
+        faults.check(
+            is_complete,
+            "cluster_ca",
+            "must be set with `cluster_cert` and `cluster_key`",
+        );
+    }
+
+    /// Loads the files. Without files, the process uses plain text.
+    ///
+    /// # Errors
+    /// See [`CredentialsError`].
+    pub fn load(&self) -> Result<Credentials, CredentialsError> {
+        match (&self.cluster_ca, &self.cluster_cert, &self.cluster_key) {
+            (None, None, None) => Ok(Credentials::default()),
+            (Some(ca), Some(certificate), Some(key)) => {
+                Ok(Credentials::load(ca, certificate, key)?)
+            }
+            _ => Err(CredentialsError::Incomplete),
+        }
+    }
+}
+
+/// Calls `set_alarm` regularly, with a text while a certificate ends soon or has ended. Does not return.
+///
+/// This is the alarm `certificate` of a gateway or a chat process.
+pub async fn report_expiry(
+    credentials: Credentials,
+    of_devices: Option<Arc<Identity>>,
+    set_alarm: impl Fn(&'static str, Option<String>),
+) {
+    loop {
+        let mut certificates = CertificateDates::of_credentials(&credentials);
+        certificates.extend(of_devices.as_ref().and_then(|it| it.dates("tls_cert")));
+        set_alarm("certificate", explain_nearest_expiry(&certificates, unix_seconds()));
+        tokio::time::sleep(EXPIRY_CHECK_INTERVAL).await;
+    }
 }

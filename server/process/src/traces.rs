@@ -1,7 +1,6 @@
 //! Turns on the [traces](switchboard_service::traces) of messages, and exports their spans.
 
 mod exporter;
-mod otlp;
 
 use std::{io, sync::OnceLock};
 

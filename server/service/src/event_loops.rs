@@ -14,28 +14,34 @@
 //! runtime that started the server, so that the renewal of a lease never waits behind a busy loop.
 //! In a process without [`EventLoops`], that runtime is the only loop.
 
-mod connection_queue;
-
 use std::{
+    cell::OnceCell,
+    collections::VecDeque,
     future::poll_fn,
     io,
     pin::pin,
     sync::{
-        OnceLock,
+        Arc, OnceLock,
         atomic::{AtomicUsize, Ordering},
     },
+    task::{Context, Poll, Waker},
     thread::{self, JoinHandle},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
+use async_task::Runnable;
+use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::{
     runtime::{Builder, Handle},
     sync::oneshot,
+    task::LocalSet,
 };
 
-pub use self::connection_queue::{spawn_connection, spawn_yielding_connection};
-use crate::limits::{LOOP_INBOX_INTERVAL, LOOP_SLEEP_MAX, LOOP_TASKS_PER_TURN_MAX};
+use crate::limits::{
+    LOOP_CALM_TURNS_MAX, LOOP_CONNECTION_BATCHES_MAX, LOOP_CONNECTION_TIME, LOOP_INBOX_INTERVAL,
+    LOOP_SLEEP_MAX, LOOP_TASKS_PER_TURN_MAX,
+};
 
 static LOOPS: OnceLock<Vec<Handle>> = OnceLock::new();
 static NEXT_LOOP: AtomicUsize = AtomicUsize::new(0);
@@ -90,7 +96,7 @@ fn start_loop(number: usize) -> io::Result<LoopThread> {
     // A short Lua script runs on the loop, and may need 2 MiB of stack by itself.
     let builder = thread::Builder::new().name(format!("loop-{number}")).stack_size(4 << 20);
     let thread = builder.spawn(move || {
-        let timeout = runtime.block_on(connection_queue::run_until(stopped));
+        let timeout = runtime.block_on(run_until(stopped));
         runtime.shutdown_timeout(timeout.unwrap_or_default());
     })?;
     Ok(LoopThread { handle, stop, thread })
@@ -135,4 +141,151 @@ pub async fn accept_for<T>(event_loop: &Handle, accept: impl Future<Output = T>)
         accept.as_mut().poll(context)
     })
     .await
+}
+
+thread_local! {
+    /// The connection tasks that are ready to run on this thread. Any thread may add one.
+    static READY: OnceCell<Arc<Mutex<ReadyTasks<Runnable>>>> = const { OnceCell::new() };
+}
+
+/// The run queues of the connections on one event loop: one for *busy* connections, which have much
+/// to do, and one for all others. So a backlog does not delay a person's message.
+///
+/// Each queue is strictly first in, first out, whichever thread wakes a task. So under load, each
+/// connection collects events for a whole round, and handles them with one read and one write. Tokio's
+/// queues prefer the tasks that their own thread has woken, which doubles the writes.
+///
+/// A queue needs no bound of its own, because it has each task at most once.
+struct ReadyTasks<T> {
+    calm: VecDeque<T>,
+    busy: VecDeque<T>,
+    /// The calm tasks that were taken since the last busy one.
+    calm_turns: u32,
+    /// Set while the loop waits for a task.
+    runner: Option<Waker>,
+    turn_ends_at: Instant,
+    /// Set instead of `runner` while the connections wait for the next turn of the loop.
+    paused: Option<Waker>,
+}
+
+impl<T> ReadyTasks<T> {
+    fn new() -> Self {
+        Self {
+            calm: VecDeque::new(),
+            busy: VecDeque::new(),
+            calm_turns: 0,
+            runner: None,
+            turn_ends_at: Instant::now(),
+            paused: None,
+        }
+    }
+
+    fn push(&mut self, task: T, is_busy: bool) {
+        if is_busy { &mut self.busy } else { &mut self.calm }.push_back(task);
+    }
+
+    fn pop(&mut self) -> Option<T> {
+        if !self.busy.is_empty() && (self.calm.is_empty() || self.calm_turns >= LOOP_CALM_TURNS_MAX)
+        {
+            self.calm_turns = 0;
+            return self.busy.pop_front();
+        }
+        self.calm_turns = self.calm_turns.saturating_add(1);
+        self.calm.pop_front()
+    }
+}
+
+/// Spawns a task of a device's connection on the current loop, or else on the current runtime.
+pub fn spawn_connection(task: impl Future<Output = ()> + Send + 'static) {
+    spawn_yielding_connection(task, || false);
+}
+
+/// Like [`spawn_connection`]. Whenever the task is woken while `is_busy`, it lets others go first.
+pub fn spawn_yielding_connection(
+    task: impl Future<Output = ()> + Send + 'static,
+    is_busy: impl Fn() -> bool + Send + Sync + 'static,
+) {
+    let Some(ready) = READY.with(|ready| ready.get().cloned()) else {
+        return drop(tokio::spawn(task));
+    };
+    let schedule = move |runnable| {
+        let is_busy = is_busy();
+        let mut ready = ready.lock();
+        ready.push(runnable, is_busy);
+        let runner = ready.runner.take();
+        drop(ready);
+        if let Some(runner) = runner {
+            runner.wake();
+        }
+    };
+    // A panic goes to the detached handle, so it ends only its own task.
+    let (runnable, handle) =
+        async_task::Builder::new().propagate_panic(true).spawn(|()| task, schedule);
+    handle.detach();
+    runnable.schedule();
+}
+
+/// Gives the connections their part of each turn of this thread's runtime, until `stopped` resolves.
+async fn run_until<T>(stopped: impl Future<Output = T>) -> T {
+    let ready = Arc::new(Mutex::new(ReadyTasks::new()));
+    READY.with(|cell| drop(cell.set(ready.clone())));
+    // A `LocalSet` renews Tokio's budget of operations at each poll, and needs no turn of the runtime
+    // for that. The budget stops a connection whose socket is never empty.
+    let set = LocalSet::new();
+    let tasks = ready.clone();
+    set.spawn_local(poll_fn(move |context| run_one(&tasks, context)));
+    let mut batch = pin!(set.run_until(stopped));
+    poll_fn(|context| {
+        let paused = {
+            let mut ready = ready.lock();
+            ready.turn_ends_at = Instant::now() + LOOP_CONNECTION_TIME;
+            ready.paused.take()
+        };
+        if let Some(paused) = paused {
+            paused.wake();
+        }
+        for _ in 0..LOOP_CONNECTION_BATCHES_MAX {
+            let polled = batch.as_mut().poll(context);
+            let ready = ready.lock();
+            if ready.paused.is_some() && polled.is_pending() {
+                break;
+            }
+            if polled.is_ready() || ready.runner.is_some() {
+                return polled;
+            }
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await
+}
+
+fn run_one(ready: &Mutex<ReadyTasks<Runnable>>, context: &Context<'_>) -> Poll<()> {
+    let task = ready.lock().pop();
+    if let Some(task) = task {
+        task.run();
+    }
+    let mut ready = ready.lock();
+    if ready.calm.is_empty() && ready.busy.is_empty() {
+        ready.runner = Some(context.waker().clone());
+    } else if Instant::now() >= ready.turn_ends_at {
+        ready.paused = Some(context.waker().clone());
+    } else {
+        context.waker().wake_by_ref();
+    }
+    Poll::Pending
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn calm_connections_pass_busy_ones_and_do_not_starve_them() {
+        let mut ready = ReadyTasks::new();
+        (0..2).for_each(|_| ready.push('b', true));
+        (0..LOOP_CALM_TURNS_MAX + 2).for_each(|_| ready.push('c', false));
+        let order = String::from_iter(std::iter::from_fn(|| ready.pop()));
+        assert_eq!(order, "c".repeat(LOOP_CALM_TURNS_MAX as usize) + "bccb");
+    }
 }

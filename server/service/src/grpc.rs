@@ -7,9 +7,7 @@
 
 mod caller;
 mod cancellable_streams;
-mod certificate_expiry;
 mod charged_call;
-mod connection;
 mod connection_servers;
 mod decoded_size;
 mod dispatch;
@@ -20,11 +18,30 @@ mod rpc;
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use switchboard_transport::PipeConnector;
+use switchboard_transport::{Credentials, PipeConnector};
 use tokio::{io::DuplexStream, sync::mpsc};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Error, Server};
 use tonic_health::{ServingStatus, server::HealthReporter};
+use tracing::warn;
+
+use self::{
+    cancellable_streams::CancellableStreams, connection_servers::ConnectionServers,
+    dispatch::Dispatcher,
+};
+use crate::{
+    CertificateDates, Readiness, Shutdown,
+    budget::ClientBudget,
+    connections::LimitedListener,
+    explain_nearest_expiry,
+    limits::{
+        EXPIRY_CHECK_INTERVAL, EXPIRY_WARNING_INTERVAL, HTTP2_HEADER_BYTES_MAX,
+        HTTP2_INVALID_STREAMS_MAX, HTTP2_RESET_STREAMS_MAX, HTTP2_STREAMS_MAX,
+        LAST_EXPIRY_CHECK_INTERVAL,
+    },
+    log_lines::LogThrottle,
+    unix_seconds,
+};
 
 pub use self::{
     caller::{Caller, Patience},
@@ -32,19 +49,6 @@ pub use self::{
     incoming::AcceptedCallers,
     outage::out_of_service,
     rpc::{BudgetRule, Interceptor, OutgoingResponses, PendingCall, Permission, Rpc},
-};
-use self::{
-    cancellable_streams::CancellableStreams, connection_servers::ConnectionServers,
-    dispatch::Dispatcher,
-};
-use crate::{
-    Readiness, Shutdown,
-    budget::ClientBudget,
-    connections::LimitedListener,
-    limits::{
-        HTTP2_HEADER_BYTES_MAX, HTTP2_INVALID_STREAMS_MAX, HTTP2_RESET_STREAMS_MAX,
-        HTTP2_STREAMS_MAX,
-    },
 };
 
 /// The settings of a server.
@@ -152,7 +156,7 @@ impl GrpcServer {
         listener: LimitedListener,
         shutdown: CancellationToken,
     ) -> Result<(), Error> {
-        let watch_certificate = certificate_expiry::watch(self.accepted.credentials.clone());
+        let watch_certificate = watch_certificate_expiry(self.accepted.credentials.clone());
         let sockets = incoming::accept_connections(listener, self.accepted);
         let incoming = futures::stream::select(sockets, incoming::accept_pipes(self.pipes));
         let servers = ConnectionServers {
@@ -230,5 +234,29 @@ async fn report_health(health: &HealthReporter, names: &[&str], is_ready: bool) 
     let status = if is_ready { ServingStatus::Serving } else { ServingStatus::NotServing };
     for name in names.iter().chain([&""]) {
         health.set_service_status(*name, status).await;
+    }
+}
+
+/// Keeps the metric of the expiry up to date, and repeats the alarm in the log. Does not return.
+async fn watch_certificate_expiry(credentials: Credentials) {
+    let throttle = LogThrottle::new(EXPIRY_WARNING_INTERVAL);
+    loop {
+        // This loads changed files, also while nobody connects.
+        drop(credentials.certificate());
+        let certificates = CertificateDates::of_credentials(&credentials);
+        let mut pause = EXPIRY_CHECK_INTERVAL;
+        if let Some(own) = certificates.first() {
+            if own.expires_at.abs_diff(unix_seconds()) <= 2 * EXPIRY_CHECK_INTERVAL.as_secs() {
+                pause = LAST_EXPIRY_CHECK_INTERVAL;
+            }
+            metrics::gauge!("switchboard_certificate_expires_timestamp_seconds")
+                .set(own.expires_at as f64);
+        }
+        if let Some(alarm) = explain_nearest_expiry(&certificates, unix_seconds())
+            && throttle.allows_line()
+        {
+            warn!("{alarm}");
+        }
+        tokio::time::sleep(pause).await;
     }
 }

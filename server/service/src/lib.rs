@@ -15,14 +15,12 @@ mod bind;
 pub mod budget;
 mod certificate_dates;
 pub mod connections;
-mod credentials_error;
 pub mod event_loops;
 pub mod grpc;
 pub mod limits;
 pub mod log_lines;
 mod process_certificate;
 mod readiness;
-mod role;
 mod shutdown;
 pub mod tasks;
 pub mod traces;
@@ -30,9 +28,9 @@ pub mod traces;
 pub use self::{
     bind::{BindError, bind, is_host_port},
     certificate_dates::{CertificateDates, explain_nearest_expiry, format_date, unix_seconds},
-    credentials_error::{CredentialsError, is_wrong_content},
-    process_certificate::ProcessCertificate,
+    process_certificate::{
+        CertificateRole, CredentialsError, ProcessCertificate, UnknownRoleError, is_wrong_content,
+    },
     readiness::Readiness,
-    role::{CertificateRole, UnknownRoleError},
     shutdown::Shutdown,
 };

@@ -2,10 +2,9 @@ use switchboard_engine::{MoveStep, fs::sim::Random};
 
 use super::*;
 use crate::{
-    capacity::ResourceBytes,
     checks::{check_room, check_split, check_zones, plan_drain, plan_rebalance},
     test_views::{cluster, moved},
-    view::NodeFault,
+    view::{NodeFault, ResourceBytes},
 };
 
 const MIB: u64 = 1 << 20;

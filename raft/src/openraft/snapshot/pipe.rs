@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use switchboard_engine::budget::exclude_wait;
 
-use super::progress::FileProgress;
+use super::file::FileProgress;
 use crate::limits::{SNAPSHOT_AHEAD_BYTES, SNAPSHOT_BUFFER_BYTES, SNAPSHOT_CANCEL_INTERVAL};
 
 pub(super) struct SnapshotPipe {

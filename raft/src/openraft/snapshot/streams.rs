@@ -11,8 +11,8 @@ use switchboard_engine::budget::{Urgency, exclude_wait};
 use switchboard_engine::{ExportHeader, Shard};
 use tokio_util::task::TaskTracker;
 
+use super::file::FileProgress;
 use super::pipe::SnapshotPipe;
-use super::progress::FileProgress;
 use crate::limits::{
     CATCH_UP_ABSENCE_MAX, SNAPSHOT_BUFFER_BYTES, SNAPSHOT_CANCEL_INTERVAL, SNAPSHOT_KEPT_BYTES,
 };

@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::*;
-use crate::cut_off::CutOffSignal;
+use crate::entry_sink::CutOffSignal;
 use crate::entry_sink::OutcomeCallback;
 use crate::error::{OverloadReason, Overloaded};
 use crate::propose::queue::{FilledEntry, QueueBounds};

@@ -19,7 +19,6 @@ mod identity;
 mod link;
 pub(crate) mod membership;
 mod queue;
-mod reachability;
 pub(crate) mod snapshot;
 
 use std::{

@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 use crate::{
     cluster::holding::Reach,
     errors,
-    history::{ClusterHistory, EventKind, calls::record_call},
+    history::{ClusterHistory, EventKind, record_call},
     limits::{RETRY_AFTER, STREAM_RESPONSES_MAX, VALUE_PAGE_DEFAULT},
     responses::ResponseStream,
     values::{

@@ -2,16 +2,30 @@
 //! of a connection where its server runs, and closes connections gracefully only with their server.
 
 use std::{
-    collections::HashMap, convert::Infallible, future::pending, pin::pin, sync::Arc, time::Duration,
+    collections::HashMap,
+    convert::Infallible,
+    future::pending,
+    io,
+    pin::{Pin, pin},
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
 };
 
 use futures::{Stream, StreamExt as _, stream};
-use tokio::{runtime, task::JoinSet, time::sleep};
-use tokio_util::sync::CancellationToken;
-use tonic::transport::{Error, Server};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    runtime,
+    task::JoinSet,
+    time::sleep,
+};
+use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
+use tonic::transport::{Error, Server, server::Connected};
 
 use super::{
-    connection::ServedConnection, dispatch::Dispatcher, incoming::AcceptedConnection,
+    Caller,
+    dispatch::Dispatcher,
+    incoming::{AcceptedConnection, SocketOrPipe},
     outage::ClientConnection,
 };
 use crate::{
@@ -126,4 +140,87 @@ async fn supervise(
         () = client.wait_for_dismissal() => {}
     }
     cut.cancel();
+}
+
+/// A connection that its server can cut, and that ends with its server.
+///
+/// tonic runs each connection in a task of its own, which outlives the server until the client answers.
+/// That task holds the handlers, so a silent client would keep the data directory locked.
+pub(super) struct ServedConnection {
+    accepted: AcceptedConnection,
+    cut: Pin<Box<WaitForCancellationFutureOwned>>,
+    _reports_close: DropGuard,
+}
+
+impl ServedConnection {
+    pub(super) fn new(
+        accepted: AcceptedConnection,
+        cut: CancellationToken,
+        reports_close: DropGuard,
+    ) -> Self {
+        Self { accepted, cut: Box::pin(cut.cancelled_owned()), _reports_close: reports_close }
+    }
+
+    /// Polls a read or a write. Once the connection is cut, it fails instead of waiting.
+    fn poll_stream<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        poll_io: impl FnOnce(Pin<&mut SocketOrPipe>, &mut Context<'_>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        match poll_io(Pin::new(&mut self.accepted.stream), context) {
+            Poll::Pending => {
+                let end = self.cut.as_mut().poll(context);
+                end.map(|()| Err(io::ErrorKind::ConnectionAborted.into()))
+            }
+            ready => ready,
+        }
+    }
+}
+
+impl Connected for ServedConnection {
+    type ConnectInfo = Caller;
+
+    fn connect_info(&self) -> Caller {
+        self.accepted.caller.clone()
+    }
+}
+
+impl AsyncRead for ServedConnection {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.poll_stream(context, |stream, context| stream.poll_read(context, buffer))
+    }
+}
+
+impl AsyncWrite for ServedConnection {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_stream(context, |stream, context| stream.poll_write(context, bytes))
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_stream(context, |stream, context| stream.poll_write_vectored(context, slices))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.accepted.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_stream(context, |stream, context| stream.poll_flush(context))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_stream(context, |stream, context| stream.poll_shutdown(context))
+    }
 }
