@@ -15,8 +15,11 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use switchboard_engine::log::{Log, Space, SpaceLevel};
 use switchboard_engine::{ClaimWithToken, Command, DeviceId, MessageKind};
 
-use crate::limits::{LOGIN_RESERVE_BYTES_MAX, SEGMENT_BYTES_MIN};
+use crate::limits::SEGMENT_BYTES_MIN;
 use crate::planted_bugs;
+
+/// The logins of devices without waiting messages use at most this much of the disk's reserve.
+const LOGIN_RESERVE_BYTES_MAX: u64 = 64 << 20;
 
 /// This node's disk at one moment.
 #[derive(Clone, Copy, Debug)]

@@ -11,8 +11,10 @@ use switchboard_engine::CellInfo;
 use tokio::time::timeout;
 
 use crate::cell_protocol::{CellError, CellRequest, decode_response};
-use crate::limits::CELL_NEXT_NODE_AFTER;
 use crate::openraft::transport::Transport;
+
+/// A request also goes to the next node of a cell after this time.
+const CELL_NEXT_NODE_AFTER: Duration = Duration::from_millis(500);
 
 /// Calls other cells, and remembers which of their nodes answer.
 pub(crate) struct CellClient {

@@ -34,9 +34,12 @@ use switchboard_engine::{
 use tokio::sync::Notify;
 
 use self::{file::HistoryFile, report::DiskReport};
-use crate::{NodeId, limits::DISK_RUNS_MAX, planted_bugs, tasks};
+use crate::{NodeId, planted_bugs, tasks};
 
 pub(crate) use self::report::AcknowledgedEntry;
+
+/// How many of its starts a node remembers. A peer that has missed more of them cannot check it.
+const DISK_RUNS_MAX: usize = 64;
 
 /// The runs of this node on its disk, and what it has seen of the disks of its peers.
 pub(crate) struct DiskHistory {

@@ -50,10 +50,7 @@ use crate::{
     disk_history::DiskHistory,
     error::{BarrierError, OverloadReason, Overloaded, ProposeError, WaitError},
     executor::{ExecutorHandle, StepAnswer, StepRequest},
-    limits::{
-        BEHIND_AFTER_MS, DEFERRED_WAIT_MAX, GROUP_STOP_WAIT_MAX, HAND_OVER_STALENESS_MS_MAX,
-        OVERLOADED_RETRY_MAX, QUORUM_RECENT_MAX,
-    },
+    limits::OVERLOADED_RETRY_MAX,
     openraft::{
         GroupRaft,
         apply_notifier::{AppliedEntry, ApplyNotifier},
@@ -77,6 +74,17 @@ pub(crate) mod receive;
 pub(crate) mod start;
 pub(crate) mod status;
 mod transfer;
+
+/// A replica that is staler than this does not stand in for a damaged one.
+const BEHIND_AFTER_MS: u64 = 3_000;
+/// A leader transfers a group of its own accord only if a majority has answered within this time.
+const QUORUM_RECENT_MAX: Duration = Duration::from_secs(1);
+/// The longest time for which they wait.
+const DEFERRED_WAIT_MAX: Duration = Duration::from_secs(1);
+/// A group that stops waits this long for tasks that still use its disk or wait for a peer.
+const GROUP_STOP_WAIT_MAX: Duration = Duration::from_secs(2);
+/// A hand-over goes on without a replica that is further behind its leader.
+const HAND_OVER_STALENESS_MS_MAX: u64 = 5_000;
 
 /// A replica of one group.
 pub struct Group {

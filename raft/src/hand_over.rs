@@ -18,10 +18,12 @@
 //!
 //! The tasks derive their work from replicated state and the log, and so continue after any crash.
 
+use std::time::Duration;
+
 use tokio::time::timeout;
 
 use crate::group::Group;
-use crate::limits::{HAND_OVER_IDLE_PAUSE, HAND_OVER_STEP_PAUSE};
+use crate::limits::HAND_OVER_STEP_PAUSE;
 use crate::tasks;
 
 pub(crate) mod arrival;
@@ -36,6 +38,9 @@ pub(crate) use departure::CopySource;
 pub(crate) use monitor::{HandOverMonitor, are_copies_ready, has_working_majority};
 pub(crate) use steps::StepProposer;
 pub(crate) use successor::ShardCopier;
+
+/// How often an idle node looks for a hand-over that an aborted split has left behind.
+const HAND_OVER_IDLE_PAUSE: Duration = Duration::from_secs(2);
 
 /// Waits between two steps of a task. A new entry of the meta group ends the pause.
 async fn pause(meta: &Group, is_busy: bool) {

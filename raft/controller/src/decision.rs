@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use switchboard_engine::{ActiveMove, MoveStep, PlacementIntent, ReplicaMove};
 use switchboard_raft::NodeId;
@@ -11,11 +11,14 @@ use switchboard_raft::NodeId;
 use crate::{
     error::PlacementError,
     layout::{ReplicaLayout, apply_move},
-    limits::{MOVES_AT_ONCE_MAX, REBALANCE_WAIT_MAX, REPLICAS_PER_SHARD},
+    limits::{MOVES_AT_ONCE_MAX, REPLICAS_PER_SHARD},
     list_ids,
     planner::{MoveRound, plan_round},
     view::{NodeFault, PlacementNode, PlacementShard, PlacementView},
 };
+
+/// How long a rebalance waits for a failed node that would get replicas.
+const REBALANCE_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// What happens next to a recorded move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,10 +10,12 @@ use switchboard_raft::NodeId;
 
 use crate::{
     error::PlacementError,
-    limits::HEADROOM_DIVISOR,
     planted_bugs,
     view::{NodeFault, PlacementView, Resource, ResourceBytes, Shortage},
 };
+
+/// A new replica must leave one in this many bytes of each resource free.
+const HEADROOM_DIVISOR: u64 = 20;
 
 #[derive(Clone, Copy, Default)]
 struct NodeLoad {

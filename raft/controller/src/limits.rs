@@ -12,16 +12,8 @@ pub(crate) const NODE_POLL_PAUSE: Duration = Duration::from_secs(1);
 pub const REPLACE_AFTER: Duration = Duration::from_secs(15 * 60);
 /// With a shorter time, one missed poll would replace a node.
 pub const REPLACE_AFTER_MIN: Duration = NODE_POLL_PAUSE;
-/// If several nodes are silent, and more than one in this many, none of them is replaced.
-pub(crate) const SILENT_NODES_DIVISOR: usize = 3;
 /// A shorter fault of a node undoes no move, and ends no rebalance.
 pub const BRIEF_FAULT_MAX: Duration = Duration::from_secs(10);
-/// How long a rebalance waits for a failed node that would get replicas.
-pub(crate) const REBALANCE_WAIT_MAX: Duration = Duration::from_secs(60);
-/// A full node that has given up a replica gets this time to delete it, before it gives up the next.
-pub(crate) const SHED_PAUSE: Duration = Duration::from_secs(10);
-/// A new replica must leave one in this many bytes of each resource free.
-pub(crate) const HEADROOM_DIVISOR: u64 = 20;
 /// Maximum number of voters in the meta group. The other nodes are learners.
 pub const META_VOTERS_MAX: usize = 5;
 
@@ -32,16 +24,9 @@ pub const MOVE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum number of concurrent moves in the whole cluster. Each move reads a shard on one node and
 /// writes it on another.
 pub const MOVES_AT_ONCE_MAX: usize = 4;
-/// A new replica gets a snapshot instead of a log that is longer than this.
-pub(crate) const REPLAY_BYTES_MAX: u64 = 8 << 20;
 /// A learner may become a voter once it lags by at most this many entries. That is roughly the
 /// number of entries in flight.
 pub const CATCH_UP_ENTRIES_MAX: u64 = 64;
-/// A distant replica always has more entries in flight. It counts as caught up if it lags by at most this
-/// time, which covers the longest round trip between nodes.
-pub(crate) const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(1);
-/// How often the replica is checked within that time.
-pub(crate) const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// During a move, a replica may take over leadership if it lags by at most this many entries.
 pub const HAND_OVER_ENTRIES_MAX: u64 = switchboard_raft::limits::BALANCE_ENTRIES_BEHIND_MAX;
 /// A move without progress for this time is reported as stalled.

@@ -1,7 +1,7 @@
 //! Takes one step of a move, at the leader of the shard. The members of the group show which steps are
 //! done, so a call can be repeated.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use switchboard_engine::{MoveStep, ReplicaMove};
@@ -9,12 +9,17 @@ use switchboard_raft::{CatchUpPhase, CatchUpProgress, Group, MembershipError, No
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    limits::{
-        CATCH_UP_ENTRIES_MAX, CATCH_UP_POLL_INTERVAL, CATCH_UP_TIME_MAX, HAND_OVER_ENTRIES_MAX,
-        REPLAY_BYTES_MAX,
-    },
+    limits::{CATCH_UP_ENTRIES_MAX, HAND_OVER_ENTRIES_MAX},
     planted_bugs,
 };
+
+/// A new replica gets a snapshot instead of a log that is longer than this.
+const REPLAY_BYTES_MAX: u64 = 8 << 20;
+/// A distant replica always has more entries in flight. It counts as caught up if it lags by at most this
+/// time, which covers the longest round trip between nodes.
+const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(1);
+/// How often the replica is checked within that time.
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, Debug)]
 pub struct MoveStepRequest {

@@ -8,10 +8,12 @@ use tokio::time::Instant;
 
 use crate::{
     host::NodeReport,
-    limits::SHED_PAUSE,
     planted_bugs,
     view::{NodeFault, PlacementNode, PlacementShard, PlacementView, ResourceBytes},
 };
+
+/// A full node that has given up a replica gets this time to delete it, before it gives up the next.
+const SHED_PAUSE: Duration = Duration::from_secs(10);
 
 struct NodeObservation {
     /// A node with a new disk begins without the faults of its old one.

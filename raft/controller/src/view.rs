@@ -6,9 +6,12 @@ use switchboard_engine::{ActiveMove, PlacementIntent, ReplicaMove};
 use switchboard_raft::NodeId;
 
 use crate::{
-    limits::{BRIEF_FAULT_MAX, REPLICAS_PER_SHARD, SILENT_NODES_DIVISOR},
+    limits::{BRIEF_FAULT_MAX, REPLICAS_PER_SHARD},
     planted_bugs,
 };
+
+/// If several nodes are silent, and more than one in this many, none of them is replaced.
+const SILENT_NODES_DIVISOR: usize = 3;
 
 /// Why the cluster cannot rely on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -36,10 +36,16 @@ use crate::{
             rank_replica, review_catch_ups, take_checkpoint_and_purge,
         },
     },
-    limits::{CHECKPOINT_INTERVAL, CHECKPOINT_STRETCH_MAX, LOG_BYTES_PER_CHECKPOINT_BYTE},
+    limits::CHECKPOINT_INTERVAL,
     local_node::GroupTable,
     tasks,
 };
+
+/// A group waits for this much log for each byte of its last checkpoint, if the log has room.
+const LOG_BYTES_PER_CHECKPOINT_BYTE: u64 = 8;
+/// The log between two checkpoints grows to at most this many times [`CHECKPOINT_BYTES`], unless
+/// the checkpoint itself is larger.
+const CHECKPOINT_STRETCH_MAX: u64 = 4;
 
 /// While disk space is short, the thresholds in `CheckpointPolicy` are divided by this number.
 const LOW_SPACE_DIVISOR: u64 = 8;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -13,11 +14,17 @@ use tokio_util::sync::CancellationToken;
 use crate::NodeId;
 use crate::disk_history::{AcknowledgedEntry, DiskHistory, ReportOrigin};
 use crate::group::Group;
-use crate::limits::{DISK_MARKS_SAVE_INTERVAL, DISK_REPORT_INTERVAL, DISK_REPORT_PAUSE};
 use crate::local_node::{GroupTable, LocalNode};
 use crate::openraft::codec::decode_vote;
 use crate::openraft::types::vote_parts;
 use crate::tasks::join_all;
+
+/// How often a node exchanges disk reports with its peers, and how long it waits for one.
+const DISK_REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause between two exchanges while a peer has not checked this node's disk yet.
+const DISK_REPORT_PAUSE: Duration = Duration::from_millis(100);
+/// How often a node stores how far the logs of its peers have come.
+const DISK_MARKS_SAVE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Sends this node's reports, and answers those of its peers.
 pub(crate) struct DiskReports {

@@ -20,11 +20,13 @@ use tokio_util::sync::CancellationToken;
 use super::reports::CellReporter;
 use crate::cell_client::CellClient;
 use crate::cell_protocol::CellRequest;
-use crate::limits::{
-    CELL_CONFIRMATION_PAUSE, CELL_OUTAGE_MAX, CELL_REPORT_INTERVAL, CELL_REPORT_WAIT_MAX,
-};
+use crate::limits::{CELL_CONFIRMATION_PAUSE, CELL_REPORT_INTERVAL, CELL_REPORT_WAIT_MAX};
 use crate::local_node::{GroupTable, LocalNode};
 use crate::{planted_bugs, tasks};
+
+/// A node asks the other cells again after this time without contact to its meta group. It is longer
+/// than an election, and shorter than an operator needs to replace a cell.
+const CELL_OUTAGE_MAX: Duration = Duration::from_secs(10);
 
 /// The task that gives this node its confirmation, and takes it away.
 pub(crate) struct CellConfirmation {

@@ -1,7 +1,7 @@
 //! The task of the meta group's leader: it exchanges reports with every other cell, and takes the
 //! steps that depend on this cell's own nodes. An unreachable cell delays nothing else.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use switchboard_engine::{CellId, CellMap, CellPhase, Command, SplitCommand};
 use tokio::sync::watch;
@@ -12,9 +12,12 @@ use super::map::ReplicatedMap;
 use super::reports::CellReporter;
 use crate::cell_protocol::{ArrivalStage, CellError};
 use crate::hand_over::HandOverMonitor;
-use crate::limits::{CELL_MOVE_STALL_MAX, CELL_REPORT_INTERVAL, CELL_STEP_PAUSE};
+use crate::limits::{CELL_REPORT_INTERVAL, CELL_STEP_PAUSE};
 use crate::local_node::GroupTable;
 use crate::tasks::{self, join_all};
+
+/// A move that makes no copies for this long is aborted, because its shard's log cannot be purged.
+const CELL_MOVE_STALL_MAX: Duration = Duration::from_secs(60);
 
 /// The task that exchanges reports while this node leads the meta group.
 pub(crate) struct ReportExchange {

@@ -27,13 +27,16 @@ use crate::cell_client::call_address;
 use crate::cell_protocol::CellError::{self, Busy, Refused};
 use crate::cell_protocol::{ArrivalStage, CellReport, CellRequest};
 use crate::group::Group;
-use crate::limits::{CELL_ARRIVAL_REPLICAS, CELL_LOST_SHARDS_PER_STEP, CELL_REPORT_WAIT_MAX};
+use crate::limits::{CELL_ARRIVAL_REPLICAS, CELL_REPORT_WAIT_MAX};
 use crate::local_node::{GroupOpener, GroupTable, LocalNode};
 use crate::openraft::codec::{encode_membership, encode_vote};
 use crate::openraft::types::RaftVote;
 use crate::replicas::bootstrap::Bootstrap;
 use crate::tasks::{self, join_all};
 use crate::{NodeId, planted_bugs};
+
+/// Lost shards start empty in steps of this many, so that a request that times out makes progress.
+const CELL_LOST_SHARDS_PER_STEP: usize = 16;
 
 /// Creates empty shards, on the leader of the meta group.
 pub(super) struct LostShards<'a> {

@@ -14,7 +14,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{DiskMark, NodeRuns};
 use crate::NodeId;
-use crate::limits::DISK_HISTORY_BYTES_MAX;
+
+/// Largest size of the file `disk-history`, which has 48 bytes for each peer.
+const DISK_HISTORY_BYTES_MAX: usize = 1 << 20;
 
 const FILE_NAME: &str = "disk-history";
 const VERSION: u8 = 1;

@@ -24,6 +24,11 @@ use super::{
 };
 use crate::{limits, planted_bugs, tasks};
 
+/// An answer with this many bytes takes no further reply.
+const STEP_ANSWER_BYTES: usize = 1 << 20;
+/// A request that has conflicts with other writers runs again for this long.
+const STEP_RETRY_MAX: Duration = Duration::from_secs(5);
+
 /// What a request may use while it runs.
 pub(super) struct ExecutorTurn<'a, 'b> {
     pub(super) rounds: &'a mut Rounds,
@@ -172,7 +177,7 @@ impl ActiveRequest {
     fn is_answer_full(&mut self, now: Instant) -> bool {
         let is_late = now > *self.started_at.get_or_insert(now) + limits::STEP_ANSWER_TIME;
         let is_between_steps = !self.replies.is_empty() && self.detour.is_none();
-        self.reply_bytes > limits::STEP_ANSWER_BYTES || (is_late && is_between_steps)
+        self.reply_bytes > STEP_ANSWER_BYTES || (is_late && is_between_steps)
     }
 
     /// Runs the next step, here or on a thread, until `output` has a result that counts.
@@ -281,16 +286,13 @@ impl ActiveRequest {
         let is_accepted = is_current || was_split();
         // A read takes effect here, so a later expiry does not concern it either.
         if is_current && turn.sample.has_lease && !effects.changes_values() {
-            effects
-                .allow_expiry_until(turn.sample.now_ms + limits::STEP_RETRY_MAX.as_millis() as u64);
+            effects.allow_expiry_until(turn.sample.now_ms + STEP_RETRY_MAX.as_millis() as u64);
         }
         if is_accepted {
             return None;
         }
         self.hold = Some(turn.contended.hold(effects.keys().cloned().collect()));
-        if self.first_conflict_at.get_or_insert_with(Instant::now).elapsed()
-            < limits::STEP_RETRY_MAX
-        {
+        if self.first_conflict_at.get_or_insert_with(Instant::now).elapsed() < STEP_RETRY_MAX {
             return Some(StepHalt::NeedsThread);
         }
         effects.clear();

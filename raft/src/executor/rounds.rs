@@ -18,6 +18,17 @@ use super::{
 };
 use crate::{limits, planted_bugs};
 
+/// With less free memory, each step counts exactly what it needs.
+const STEP_MEMORY_MARGIN: u64 = 16 << 20;
+/// Maximum length of the effects of a round with several steps.
+const ROUND_BYTES_MAX: usize = 512 << 10;
+/// A round that holds this many bytes of replies is full.
+const ROUND_REPLY_BYTES_MAX: usize = 32 << 20;
+/// Of a longer reply to a read, a busy shard keeps only the hash.
+const STORED_REPLY_SHORT_BYTES: usize = 96;
+/// With more origins, an executor loads their stored replies again when it needs them.
+const STORED_REPLY_ORIGINS_MAX: usize = 1_024;
+
 /// What is known of the shard for all steps that run without a pause.
 #[derive(Clone, Copy)]
 pub(super) struct ShardSample {
@@ -119,7 +130,7 @@ impl Rounds {
 
     pub(super) fn build_context(&self, request: &StepRequest, sample: ShardSample) -> StepContext {
         let ShardSample { now_ms, date_offset_ms, .. } = sample;
-        let counts_memory = self.count_free_memory(request, sample) < limits::STEP_MEMORY_MARGIN;
+        let counts_memory = self.count_free_memory(request, sample) < STEP_MEMORY_MARGIN;
         StepContext { now_ms, date_offset_ms, counts_memory, may_block: false }
     }
 
@@ -225,9 +236,9 @@ impl Rounds {
 
     pub(super) fn has_room_for(&self, step: &PendingEffects) -> bool {
         let effect_bytes = self.effects.open().encoded_len() + step.encoded_len();
-        let has_room = effect_bytes <= limits::ROUND_BYTES_MAX
+        let has_room = effect_bytes <= ROUND_BYTES_MAX
             && self.open.stored_reply_bytes < limits::ROUND_STORED_REPLY_BYTES_MAX
-            && self.open.reply_bytes < limits::ROUND_REPLY_BYTES_MAX;
+            && self.open.reply_bytes < ROUND_REPLY_BYTES_MAX;
         has_room || !self.has_open_steps()
     }
 
@@ -237,7 +248,7 @@ impl Rounds {
         reply: &'a [u8],
         round: RoundNumber,
     ) -> StoredReply<&'a [u8]> {
-        let is_cheap = reply.len() <= limits::STORED_REPLY_SHORT_BYTES
+        let is_cheap = reply.len() <= STORED_REPLY_SHORT_BYTES
             || (round > 0 && self.open.stored_reply_bytes + reply.len() <= limits::REPLY_RUN_BYTES);
         if !is_cheap && !effects.changes_values() {
             StoredReply::Digest(xxh3_64(reply))
@@ -295,7 +306,7 @@ impl Rounds {
         for origin in std::mem::take(&mut self.sealed_origins) {
             self.stored_replies.entry(origin).and_modify(|replies| replies.version = version);
         }
-        if self.stored_replies.len() > limits::STORED_REPLY_ORIGINS_MAX {
+        if self.stored_replies.len() > STORED_REPLY_ORIGINS_MAX {
             self.stored_replies.retain(|origin, _| self.open.origins.contains(origin));
         }
     }

@@ -27,10 +27,10 @@ use super::{
     clock::{StepClock, StepTime},
     held_keys::{HeldKeys, KeyHold},
 };
-use crate::{
-    limits::{REPLY_BUFFER_BYTES, SLOW_STEPS_MAX},
-    tasks,
-};
+use crate::{limits::SLOW_STEPS_MAX, tasks};
+
+/// The replies to neighbouring steps share a buffer of this size.
+const REPLY_BUFFER_BYTES: usize = 8 << 10;
 
 /// What one run of a step has made.
 #[derive(Default)]

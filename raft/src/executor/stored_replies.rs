@@ -13,7 +13,10 @@ use switchboard_engine::{
     steps::{NewStoredReplies, OriginId, find_stored_replies},
 };
 
-use crate::limits::{REPLY_RUN_BYTES, REPLY_RUN_OVERHEAD_BYTES};
+use crate::limits::REPLY_RUN_BYTES;
+
+/// What a run of stored replies counts beyond its bytes, in memory and in the log.
+const REPLY_RUN_OVERHEAD_BYTES: usize = 80;
 
 /// Rounds count from 1. Round 0 stands for what is committed anyway.
 pub(super) type RoundNumber = u64;

@@ -21,7 +21,7 @@ use super::Group;
 use super::status::ReplicaRole;
 use super::transfer::LeaderTransfer;
 use crate::error::{MembershipError, TransferError};
-use crate::limits::{CATCH_UP_REPORTED_ENTRIES_MIN, MEMBERSHIP_WAIT_MAX, NEW_REPLICA_WAIT_MAX};
+use crate::limits::{MEMBERSHIP_WAIT_MAX, NEW_REPLICA_WAIT_MAX};
 use crate::openraft::LatestMembership;
 use crate::openraft::catch_ups::CatchUpProgress;
 use crate::openraft::convert::to_engine;
@@ -30,6 +30,9 @@ use crate::openraft::types::{CommittedLeaderId, TypeConfig};
 use crate::read::Consistency;
 use crate::tasks::join_all;
 use crate::{NodeId, planted_bugs};
+
+/// A follower that needs no snapshot is reported as catching up from this lag on.
+const CATCH_UP_REPORTED_ENTRIES_MIN: u64 = 256;
 
 /// Returns the change to propose for the given members, or `None` if they need no change.
 type ChangePlan<'a> = &'a (dyn Fn(&LatestMembership) -> Option<ChangeMembers<NodeId, ()>> + Sync);

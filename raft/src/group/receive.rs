@@ -1,5 +1,7 @@
 //! Requests of other nodes to a replica.
 
+use std::time::Duration;
+
 use futures::{FutureExt, future::BoxFuture};
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
@@ -10,13 +12,15 @@ use tokio::time::Instant;
 
 use super::Group;
 use super::new_replica::AppendProgress;
-use crate::limits::FOLLOWER_APPLY_INTERVAL;
 use crate::openraft::codec::decode_vote;
 use crate::openraft::convert::to_engine;
 use crate::openraft::snapshot::{SnapshotData, SnapshotFile};
 use crate::openraft::transport::{AppendResponse, PeerRequest, PeerResponse};
 use crate::openraft::types::{RaftVote, TypeConfig, vote_parts};
 use crate::planted_bugs;
+
+/// A follower that gets entries without a pause applies them in groups, at this interval.
+const FOLLOWER_APPLY_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Why a request of a peer gets no response. The peer may retry.
 #[derive(Debug, thiserror::Error)]

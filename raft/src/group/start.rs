@@ -22,7 +22,6 @@ use crate::admission::DiskAdmission;
 use crate::disk_history::DiskHistory;
 use crate::error::GroupOpenError;
 use crate::executor::{Executor, ShardLeader};
-use crate::limits::ROLE_CHECK_PAUSE;
 use crate::openraft::GroupRaft;
 use crate::openraft::apply_notifier::ApplyNotifier;
 use crate::openraft::catch_ups::CatchUps;
@@ -42,6 +41,9 @@ use crate::replica_health::ReplicaHealth;
 use crate::time::clocks::ClusterClocks;
 use crate::time::log_time::LogTime;
 use crate::{NodeId, tasks};
+
+/// A replica that gets entries without a pause looks for a change of its role at this interval.
+const ROLE_CHECK_PAUSE: Duration = Duration::from_millis(5);
 
 /// The parts from which a group is opened.
 pub(crate) struct GroupParts {

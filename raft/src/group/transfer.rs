@@ -4,6 +4,8 @@
 //! first makes sure that the target can take over. A transfer that is refused before that point
 //! costs no election.
 
+use std::time::Duration;
+
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -11,9 +13,12 @@ use super::Group;
 use super::status::ReplicaRole;
 use crate::NodeId;
 use crate::error::TransferError;
-use crate::limits::{
-    SLOW_TRANSFER_WAIT_MAX, TRANSFER_APPLY_WAIT_MAX, TRANSFER_POLL_INTERVAL, TRANSFER_WAIT_MAX,
-};
+use crate::limits::{TRANSFER_POLL_INTERVAL, TRANSFER_WAIT_MAX};
+
+/// How long a leader waits for its successor while slow disks prolong the election.
+const SLOW_TRANSFER_WAIT_MAX: Duration = Duration::from_secs(10);
+/// Before a transfer, the leader waits this long until it has applied its entries.
+const TRANSFER_APPLY_WAIT_MAX: Duration = Duration::from_millis(100);
 
 pub(super) struct LeaderTransfer<'a> {
     pub(super) group: &'a Group,

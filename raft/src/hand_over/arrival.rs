@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use openraft::Membership;
@@ -16,12 +17,15 @@ use super::copy::{self, CopyInstaller, ShardCopyError, is_copying};
 use super::monitor::HandOverMonitor;
 use crate::cell_client::call_address;
 use crate::cell_protocol::{CellRequest, CopyPart};
-use crate::limits::{CELL_COPY_WAIT_MAX, CELL_REPORT_WAIT_MAX, CELL_STEP_PAUSE};
+use crate::limits::{CELL_REPORT_WAIT_MAX, CELL_STEP_PAUSE};
 use crate::local_node::{GroupTable, LocalNode};
 use crate::openraft::codec::encode_membership;
 use crate::openraft::transport::HandOverProgress;
 use crate::openraft::wire::read_engine_entry;
 use crate::{planted_bugs, tasks};
+
+/// Time for another cell to export or hash a whole shard.
+const CELL_COPY_WAIT_MAX: Duration = Duration::from_secs(1_800);
 
 /// Returns the arriving move if its replicas must begin as copies. Once the move is decided, a node
 /// without a copy gets an empty replica instead. A shard with only one replica always needs the

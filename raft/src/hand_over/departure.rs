@@ -2,6 +2,7 @@
 
 use std::io::{self, Read};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use switchboard_engine::GroupId;
@@ -9,11 +10,16 @@ use tokio::time::Instant;
 
 use crate::cell_protocol::{CellError, CopyPart};
 use crate::group::Group;
-use crate::limits::{APPEND_BYTES_MAX, CELL_ENTRIES_MAX, CELL_ENTRIES_WAIT_MAX};
+use crate::limits::APPEND_BYTES_MAX;
 use crate::local_node::{GroupTable, LocalNode};
 use crate::openraft::snapshot::{SnapshotData, SnapshotDir, SnapshotFile};
 use crate::openraft::wire::put_entry;
 use crate::tasks;
+
+/// How long a request for entries waits for the first one.
+const CELL_ENTRIES_WAIT_MAX: Duration = Duration::from_millis(100);
+/// Entries in one answer to another cell.
+const CELL_ENTRIES_MAX: usize = 8_192;
 
 /// Reads snapshots, entries and state hashes of departing shards.
 pub(crate) struct CopySource {

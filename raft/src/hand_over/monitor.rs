@@ -1,6 +1,6 @@
 //! Tells how far this node and its peers have come in a hand-over.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -8,10 +8,12 @@ use switchboard_engine::{GroupId, HandOverPhase, META_GROUP, ShardRange, log::Sp
 use tokio::time::timeout;
 
 use crate::NodeId;
-use crate::limits::HAND_OVER_ANSWER_WAIT_MAX;
 use crate::local_node::{GroupTable, LocalNode};
 use crate::openraft::transport::HandOverProgress;
 use crate::tasks::join_all;
+
+/// A hand-over goes on without a node that does not tell its progress within this time.
+const HAND_OVER_ANSWER_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Collects the progress of hand-overs. It changes no group.
 pub(crate) struct HandOverMonitor {

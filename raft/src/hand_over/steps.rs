@@ -12,9 +12,11 @@ use tokio_util::sync::CancellationToken;
 use super::departure::CopySource;
 use super::monitor::{HandOverMonitor, are_copies_ready, has_working_majority};
 use crate::group::Group;
-use crate::limits::TRIM_STEPS_PER_ROUND;
 use crate::local_node::GroupTable;
 use crate::tasks::join_all;
+
+/// The steps of a trim that a leader proposes before it looks at its other groups.
+const TRIM_STEPS_PER_ROUND: usize = 32;
 
 /// The task that advances the hand-overs of the groups that this node leads.
 pub(crate) struct StepProposer {

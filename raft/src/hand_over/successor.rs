@@ -8,7 +8,7 @@
 //! A node that finishes its copy only after the seal compares no hash. `shard compare` checks it
 //! against the others.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use switchboard_engine::budget::{Urgency, pause_if_due};
 use switchboard_engine::log::Log;
@@ -21,10 +21,15 @@ use super::copy::{self, CopyInstaller, ShardCopyError, is_copying};
 use super::monitor::HandOverMonitor;
 use crate::error::NodeOpenError;
 use crate::group::Group;
-use crate::limits::{COPY_CATCH_UP_PASSES, HAND_OVER_RETRY_PAUSE, SNAPSHOT_BUFFER_BYTES};
+use crate::limits::SNAPSHOT_BUFFER_BYTES;
 use crate::local_node::{GroupTable, LocalNode};
 use crate::openraft::transport::HandOverProgress;
 use crate::{planted_bugs, tasks};
+
+/// How often a verified copy follows its shard's log before it is reported as ready.
+const COPY_CATCH_UP_PASSES: usize = 4;
+/// The pause after a failed copy of a shard. Meanwhile the shard can purge its log.
+const HAND_OVER_RETRY_PAUSE: Duration = Duration::from_secs(10);
 
 /// The task that makes this node's copies of shards, one at a time.
 pub(crate) struct ShardCopier {

@@ -10,7 +10,10 @@ use std::{
 };
 
 use super::report::HealthReport;
-use crate::{NodeId, limits::HEALTH_POLL_INTERVAL, openraft::config::ElectionTiming};
+use crate::{NodeId, openraft::config::ElectionTiming};
+
+/// The pause between two questions to a peer about its health.
+const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The peers that can be relied on now. One of an older release has no report.
 pub(super) type LinkedPeers = BTreeMap<NodeId, Option<Arc<HealthReport>>>;

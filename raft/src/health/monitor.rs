@@ -25,13 +25,19 @@ use crate::{
     NodeId,
     admission::DiskState,
     group::Group,
-    limits::{
-        DISK_SLOW_AFTER, DISK_SLOW_MEMORY, DISK_SPACE_INTERVAL, DISK_STALLED_AFTER, LINK_CUT_AFTER,
-        RECOVERY_TIME,
-    },
+    limits::{DISK_SPACE_INTERVAL, DISK_STALLED_AFTER},
     local_node::{GroupTable, LocalNode},
     planted_bugs,
 };
+
+/// How long a sync may take before the peers are told that the disk is slow.
+const DISK_SLOW_AFTER: Duration = Duration::from_secs(1);
+/// How long they are told so afterwards. The alarm of a stall outlasts the stall by as much.
+const DISK_SLOW_MEMORY: Duration = Duration::from_secs(5);
+/// A link is cut if a peer that is up stays silent for this much longer.
+const LINK_CUT_AFTER: Duration = Duration::from_millis(1_500);
+/// How long a node must be well before the balancer gives it a group to lead.
+const RECOVERY_TIME: Duration = Duration::from_secs(30);
 
 /// A peer, and its answer if it gave one in time.
 type PollOutcome = (NodeId, Option<Option<Bytes>>);

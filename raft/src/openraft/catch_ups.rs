@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use switchboard_engine::LogId;
@@ -17,7 +18,13 @@ use tokio::time::Instant;
 
 use super::snapshot::{FileProgress, SnapshotFile};
 use crate::NodeId;
-use crate::limits::{CATCH_UP_ABSENCE_MAX, CATCH_UP_LOG_FACTOR, CATCH_UP_TIME_MAX};
+use crate::limits::CATCH_UP_ABSENCE_MAX;
+
+/// The log may exceed its limit by this many times the size of the snapshot. That is enough for a
+/// follower that is only just faster than the writes.
+const CATCH_UP_LOG_FACTOR: u64 = 6;
+/// No log is kept for longer, because deleted data has to leave all files within a day.
+const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(6 * 60 * 60);
 
 /// What a leader and its follower are doing to close the gap between them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

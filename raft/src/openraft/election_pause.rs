@@ -14,7 +14,11 @@
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::limits::{ELECTION_PAUSE_FACTOR, TRANSFER_WAIT_MAX, VOTE_WRITE_MAX};
+use crate::limits::{TRANSFER_WAIT_MAX, VOTE_WRITE_MAX};
+
+/// After the write of a vote, a replica pauses elections for this many times as long as the write
+/// took. A peer with the same disk may need two syncs for its next write.
+const ELECTION_PAUSE_FACTOR: u32 = 3;
 
 /// The time in which one replica takes no part in pre-votes.
 #[derive(Default)]

@@ -17,6 +17,7 @@ use std::{
     io,
     ops::{Bound, Range, RangeBounds, RangeInclusive},
     sync::{Arc, OnceLock},
+    time::Duration,
 };
 
 use futures::stream::{self, Stream};
@@ -39,13 +40,17 @@ use super::{
     types::{EntryData, RaftEntry, RaftLogId, RaftPayload, RaftVote, TypeConfig},
 };
 use crate::{
-    limits::{
-        APPEND_BYTES_MAX, APPLY_READ_BYTES_MAX, BUSY_LOOP_PAUSE, CATCH_UP_PIECE_ENTRIES,
-        DAMAGED_ENTRY_RETRY_PAUSE, IDLE_TURN_MAX,
-    },
+    limits::{APPEND_BYTES_MAX, APPLY_READ_BYTES_MAX, CATCH_UP_PIECE_ENTRIES},
     overlap::Overlap,
     planted_bugs, tasks,
 };
+
+/// The pause before a leader reads a damaged entry again.
+const DAMAGED_ENTRY_RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// An event loop writes an entry itself if its turn ends this soon after the append.
+const IDLE_TURN_MAX: Duration = Duration::from_micros(400);
+/// After a longer turn, the log's thread writes the entries of that group for this long.
+const BUSY_LOOP_PAUSE: Duration = Duration::from_millis(10);
 
 /// One group's part of the node's log.
 #[derive(Clone)]

@@ -33,9 +33,10 @@ use super::transport::{PeerRequest, PeerResponse, Transport, TransportError};
 use super::types::{RaftVote, TypeConfig, is_unreadable};
 use crate::NodeId;
 use crate::disk_history::DiskHistory;
-use crate::limits::{
-    APPENDS_IN_FLIGHT_MAX, DISCONNECTED_RETRY_PAUSE, REPLICAS_PER_SHARD, VOTE_WRITE_MAX,
-};
+use crate::limits::{APPENDS_IN_FLIGHT_MAX, REPLICAS_PER_SHARD, VOTE_WRITE_MAX};
+
+/// The pause before a leader looks again whether it is connected to a follower.
+const DISCONNECTED_RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Creates the networks of one group.
 #[derive(Clone)]

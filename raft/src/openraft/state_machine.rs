@@ -10,6 +10,7 @@
 
 use std::io;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::Stream;
@@ -26,14 +27,20 @@ use super::catch_ups::CatchUps;
 use super::convert::{decode_stored_membership, payload_to_engine, to_engine, to_raft};
 use super::snapshot::{RaftSnapshot, SnapshotData, SnapshotDir};
 use super::types::{RaftLogId, Replies, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::limits::{
-    APPLY_COMMANDS_PER_TURN, DESCRIPTOR_RETRY_PAUSE, SNAPSHOT_CANCEL_INTERVAL,
-    SPACE_RETRY_PAUSE_MAX, SPACE_RETRY_PAUSE_MIN,
-};
+use crate::limits::SNAPSHOT_CANCEL_INTERVAL;
 use crate::overlap::Overlap;
 use crate::planted_bugs;
 use crate::replica_health::ReplicaHealth;
 use crate::tasks;
+
+/// A group applies entries with about this many commands before it lets other tasks run.
+const APPLY_COMMANDS_PER_TURN: usize = 64;
+/// Pause before work that found no free file descriptor is repeated.
+const DESCRIPTOR_RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Pause before a snapshot that found no room on the disk is installed again. It doubles up to the
+/// maximum, because each attempt fills the disk.
+const SPACE_RETRY_PAUSE_MIN: Duration = Duration::from_millis(500);
+const SPACE_RETRY_PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// The state machine of one group.
 pub(crate) struct StateMachine {

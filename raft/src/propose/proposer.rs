@@ -38,6 +38,12 @@ use crate::{
     time::log_time::LogTime,
 };
 
+/// A load is divided only while commits are quicker than this. Otherwise a link takes most of their time.
+const OVERLAP_COMMIT_MAX: Duration = Duration::from_millis(20);
+/// To count as a stall, the wait must also be this many times as long as the last commit took.
+/// This keeps a group that is always slow from counting as stalled.
+const COMMIT_STALL_FACTOR: u32 = 4;
+
 /// Counters of a group's proposer since its start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ProposerStats {
@@ -170,11 +176,11 @@ impl Proposer {
     }
 
     pub(super) fn has_quick_commits(&self) -> bool {
-        self.last_commit_time() < limits::OVERLAP_COMMIT_MAX
+        self.last_commit_time() < OVERLAP_COMMIT_MAX
     }
 
     pub(crate) fn has_stalled(&self) -> bool {
-        let usual_max = limits::COMMIT_STALL_FACTOR * self.last_commit_time();
+        let usual_max = COMMIT_STALL_FACTOR * self.last_commit_time();
         let wait_max = usual_max.max(limits::COMMIT_STALL_MIN);
         self.submitted_at.lock().is_some_and(|at| at.elapsed() > wait_max)
     }

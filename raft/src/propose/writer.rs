@@ -35,6 +35,9 @@ use crate::overlap::choose_share;
 #[cfg(test)]
 mod tests;
 
+/// Within `TIME_HOLD_MS_MAX`, log time lags by at most the duration of the last commit plus this.
+const TIME_HOLD_MARGIN_MS: u64 = 250;
+
 const NO_LEADER: ProposeError = ProposeError::NotLeader { leader: None };
 
 pub(crate) struct GroupWriter<S> {
@@ -255,7 +258,7 @@ impl<S: EntrySink> EntryFiller<S> {
         let lag_ms = now_ms.saturating_sub(latest_ms);
         // A step may have waited in the open round for the whole last commit.
         let last_commit_ms = self.proposer.last_commit_time().as_millis() as u64;
-        let lag_ms_max = limits::TIME_HOLD_MS_MAX.min(last_commit_ms + limits::TIME_HOLD_MARGIN_MS);
+        let lag_ms_max = limits::TIME_HOLD_MS_MAX.min(last_commit_ms + TIME_HOLD_MARGIN_MS);
         if lag_ms == 0 || lag_ms > lag_ms_max {
             return now_ms;
         }

@@ -11,6 +11,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use switchboard_engine::{GroupId, META_GROUP};
@@ -21,12 +22,16 @@ use crate::NodeId;
 use crate::group::Group;
 use crate::group::status::{GroupStatus, ReplicaRole};
 use crate::health::HealthBoard;
-use crate::limits::{
-    BALANCE_ENTRIES_BEHIND_MAX, BALANCE_INTERVAL, TRANSFER_ATTEMPTS_MAX, TRANSFER_RETRY_PAUSE,
-    TRANSFER_RETRY_TIME_MAX,
-};
+use crate::limits::{BALANCE_ENTRIES_BEHIND_MAX, BALANCE_INTERVAL};
 use crate::local_node::GroupTable;
 use crate::tasks::join_all;
+
+/// How often a node that stops tries to transfer the leadership of a group.
+const TRANSFER_ATTEMPTS_MAX: usize = 4;
+/// The pause between two of these attempts.
+const TRANSFER_RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// No further attempt begins after this time.
+const TRANSFER_RETRY_TIME_MAX: Duration = Duration::from_secs(8);
 
 /// Transfers every group that this node leads to the most up-to-date voter. After a refusal, it
 /// tries the other voters, and then the same ones again.

@@ -2,16 +2,22 @@
 
 use std::cmp::Reverse;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::group::Group;
 use crate::health::{HealthBoard, HealthView};
-use crate::limits::{RELIEF_ENTRIES_BEHIND_MAX, RELIEF_INTERVAL, TRANSFER_WAIT_MAX};
+use crate::limits::TRANSFER_WAIT_MAX;
 use crate::local_node::GroupTable;
 use crate::tasks::join_all;
 use crate::{NodeId, planted_bugs};
+
+/// How often a sick node looks for others to lead its groups.
+const RELIEF_INTERVAL: Duration = Duration::from_millis(100);
+/// Maximum lag, in entries, of a replica that takes over from a sick leader.
+const RELIEF_ENTRIES_BEHIND_MAX: u64 = 64;
 
 pub(crate) async fn run(groups: Arc<GroupTable>, board: Arc<HealthBoard>, stop: CancellationToken) {
     stop.run_until_cancelled(relieve_repeatedly(&groups, &board)).await;

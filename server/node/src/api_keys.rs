@@ -7,7 +7,10 @@
 use aws_lc_rs::{constant_time::verify_slices_are_equal, digest};
 use switchboard_engine::{ApiKeyId, ApiKeyInfo};
 
-use crate::{cluster::replicas::Replicas, hex, limits::API_KEYS_STALENESS_MS_MAX};
+use crate::{cluster::replicas::Replicas, hex};
+
+/// A node calls an API key wrong only if its replica of the meta group is at most this stale.
+const API_KEYS_STALENESS_MS_MAX: u64 = 1_000;
 
 /// An action that an API key can permit. The discriminant is a bit position in the replicated
 /// state, so it must never change.

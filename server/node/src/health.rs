@@ -29,6 +29,12 @@ use crate::{
     limits,
 };
 
+/// How often a node that was ready checks whether every shard still has a leader.
+const READINESS_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a starting node that serves half of the shards waits for the others, before it is
+/// ready.
+const ALL_SHARDS_WAIT_MAX: Duration = Duration::from_secs(10);
+
 const TOO_FEW_LEADERS: &str = "it reaches the leaders of fewer than half of the shards";
 
 pub struct NodeHealth {
@@ -119,8 +125,7 @@ impl NodeHealth {
         while !(self.is_every_group_led() && is_full_replica(self, false)) {
             if !self.serves_half_of_the_shards() {
                 below_half_at = Instant::now();
-            } else if below_half_at.elapsed() >= limits::ALL_SHARDS_WAIT_MAX
-                && is_full_replica(self, true)
+            } else if below_half_at.elapsed() >= ALL_SHARDS_WAIT_MAX && is_full_replica(self, true)
             {
                 return;
             }
@@ -159,7 +164,7 @@ impl NodeHealth {
             self.holder.update_lost_shards();
             let is_led = led_at.elapsed() < self.replicas.leaderless_max();
             readiness.set(is_led && self.explain_outage().is_none());
-            sleep(limits::READINESS_INTERVAL).await;
+            sleep(READINESS_INTERVAL).await;
         }
     }
 
@@ -193,7 +198,7 @@ impl NodeHealth {
     fn choose_check_interval(&self) -> Duration {
         match *self.service.borrow() {
             ServiceState::Out(_) => limits::READY_CHECK_INTERVAL,
-            ServiceState::Starting | ServiceState::Serving => limits::READINESS_INTERVAL,
+            ServiceState::Starting | ServiceState::Serving => READINESS_INTERVAL,
         }
     }
 

@@ -7,7 +7,7 @@ mod file;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeMap, path::Path, sync::Arc};
+use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use switchboard_api::v1::{self, ClusterEvent};
@@ -16,9 +16,14 @@ use switchboard_raft::NodeId;
 use switchboard_service::{grpc::Caller, log_lines::printable_line};
 use tonic::Status;
 
-use crate::limits::{EVENT_LOG_INTERVAL, EVENT_MERGE_TIME, EVENT_TEXT_CHARS_MAX, EVENTS_MAX};
+use crate::limits::{EVENT_MERGE_TIME, EVENTS_MAX};
 
 pub use self::file::HistoryFileError;
+
+/// The repeats of an event are logged at most this often.
+const EVENT_LOG_INTERVAL: Duration = Duration::from_secs(1);
+/// Each text of an event is cut to this many characters.
+const EVENT_TEXT_CHARS_MAX: usize = 400;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventKind {

@@ -20,8 +20,6 @@ pub(crate) const OPEN_FILES_MAX: u64 = 1 << 20;
 /// Maximum number of log lines that wait to be written to standard error. Further lines are dropped
 /// and counted.
 pub const LOG_LINES_MAX: usize = 4096;
-/// How long a log line may wait if it follows another one closely.
-pub(crate) const LOG_PAUSE: Duration = Duration::from_millis(20);
 
 /// How long a process that exits waits until its last log lines are written.
 pub const LOG_FLUSH_MAX: Duration = Duration::from_secs(1);
@@ -69,7 +67,3 @@ pub const EXPORT_RETRY_MAX: Duration = Duration::from_secs(30);
 pub const EXPORT_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a process that exits waits until its last spans are exported.
 pub const EXPORT_FLUSH_MAX: Duration = Duration::from_secs(1);
-
-/// The longest read from an HTTP connection. The server's buffer grows only if a read fills it, and
-/// would otherwise keep 400 KiB for each connection that has once sent a large body.
-pub(crate) const HTTP_READ_BYTES_MAX: usize = 16_000;

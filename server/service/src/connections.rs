@@ -15,7 +15,7 @@
 mod admission;
 mod counts;
 
-use std::{io, net::SocketAddr, sync::Arc};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::{
@@ -27,10 +27,12 @@ pub use self::{
     admission::{Admission, PortLimit, SpareSlot},
     counts::{ConnectionSlot, PortRule, open_files_max},
 };
-use crate::{
-    limits::{ACCEPT_RETRY_PAUSE, CONNECTIONS_ALARM_INTERVAL, LOG_THROTTLE_INTERVAL},
-    log_lines::LogThrottle,
-};
+use crate::{limits::LOG_THROTTLE_INTERVAL, log_lines::LogThrottle};
+
+/// How often a gateway or a chat process updates that alarm.
+const CONNECTIONS_ALARM_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a listener has failed to accept a connection.
+const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The name of the alarm about a full port.
 pub const CONNECTIONS_ALARM: &str = "connections";

@@ -38,10 +38,19 @@ use tokio::{
     task::LocalSet,
 };
 
-use crate::limits::{
-    LOOP_CALM_TURNS_MAX, LOOP_CONNECTION_BATCHES_MAX, LOOP_CONNECTION_TIME, LOOP_INBOX_INTERVAL,
-    LOOP_SLEEP_MAX, LOOP_TASKS_PER_TURN_MAX,
-};
+/// How long an event loop runs connections in one turn.
+/// A longer time makes larger log entries, and lets each wait longer.
+const LOOP_CONNECTION_TIME: Duration = Duration::from_millis(4);
+/// Batches of connections in one turn. Tokio ends a batch after 61 connections.
+const LOOP_CONNECTION_BATCHES_MAX: u32 = 8;
+/// After so many turns of calm connections, a busy one has its turn.
+const LOOP_CALM_TURNS_MAX: u32 = 8;
+/// Tasks of streams and Raft groups that run in one turn.
+const LOOP_TASKS_PER_TURN_MAX: u32 = 256;
+/// Of this many such tasks, one is a task that another thread has woken.
+const LOOP_INBOX_INTERVAL: u32 = 2;
+/// The longest sleep of an idle event loop.
+const LOOP_SLEEP_MAX: Duration = Duration::from_secs(1);
 
 static LOOPS: OnceLock<Vec<Handle>> = OnceLock::new();
 static NEXT_LOOP: AtomicUsize = AtomicUsize::new(0);

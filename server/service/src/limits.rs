@@ -2,25 +2,6 @@
 
 use std::time::Duration;
 
-/// How long an event loop runs connections in one turn.
-/// A longer time makes larger log entries, and lets each wait longer.
-pub(crate) const LOOP_CONNECTION_TIME: Duration = Duration::from_millis(4);
-
-/// Batches of connections in one turn. Tokio ends a batch after 61 connections.
-pub(crate) const LOOP_CONNECTION_BATCHES_MAX: u32 = 8;
-
-/// After so many turns of calm connections, a busy one has its turn.
-pub(crate) const LOOP_CALM_TURNS_MAX: u32 = 8;
-
-/// Tasks of streams and Raft groups that run in one turn.
-pub(crate) const LOOP_TASKS_PER_TURN_MAX: u32 = 256;
-
-/// Of this many such tasks, one is a task that another thread has woken.
-pub(crate) const LOOP_INBOX_INTERVAL: u32 = 2;
-
-/// The longest sleep of an idle event loop.
-pub(crate) const LOOP_SLEEP_MAX: Duration = Duration::from_secs(1);
-
 /// The backlog passed to `listen`. If `net.core.somaxconn` is lower, the kernel uses that value.
 pub const LISTEN_BACKLOG: u32 = 4096;
 
@@ -32,40 +13,15 @@ pub const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 
 /// Maximum number of clients of a gRPC port.
 pub(crate) const GRPC_CONNECTIONS_MAX: usize = 10_000;
-/// About the memory of an idle gRPC connection with TLS.
-pub(crate) const GRPC_CONNECTION_BYTES: u64 = 128 * 1024;
 /// The connections of a node's gRPC port take at most its memory divided by this number.
 pub(crate) const GRPC_MEMORY_DIVISOR: u64 = 8;
 /// Maximum number of clients of an HTTP port.
 pub(crate) const HTTP_CONNECTIONS_MAX: usize = 2_048;
-/// A gRPC or HTTP port takes at most the process's open files divided by this number.
-pub(crate) const PORT_FILES_DIVISOR: usize = 8;
-/// A process keeps its open files divided by this number from its clients. It needs them for its
-/// data, its own connections, and the slots below.
-pub(crate) const OWN_FILES_DIVISOR: usize = 16;
-/// It keeps at least so many, or a quarter if that is less.
-pub(crate) const OWN_FILES_MIN: usize = 256;
-/// Beyond its limit, a port takes the limit divided by this number of gateways, and as many of chat
-/// processes and of operators.
-pub(crate) const ROLE_RESERVE_DIVISOR: usize = 8;
 pub(crate) const ROLE_RESERVE_MIN: usize = 8;
-/// Maximum number of connections to a full port that are neither admitted nor closed yet.
-pub(crate) const SPARE_SLOTS_MAX: usize = 128;
-/// After this time, such a connection gives way to a newer one.
-pub(crate) const SPARE_SLOT_TIME_MIN: Duration = Duration::from_millis(100);
 /// After this time, it is cut.
 pub(crate) const SPARE_SLOT_TIME_MAX: Duration = HANDSHAKE_MAX;
-/// How often a new connection looks for a free spare slot.
-pub(crate) const SPARE_SLOT_CHECK_INTERVAL: Duration = Duration::from_millis(2);
-/// The retry delay that a full port suggests.
-pub(crate) const FULL_PORT_RETRY_AFTER: Duration = Duration::from_millis(100);
 /// The alarm about a full port lasts this long after the last refusal.
 pub(crate) const CONNECTIONS_ALARM_TIME: Duration = Duration::from_secs(60);
-/// How often a gateway or a chat process updates that alarm.
-pub(crate) const CONNECTIONS_ALARM_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How long calls in flight may take to end after the caller's certificate has expired.
-pub(crate) const EXPIRED_CALLS_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// How often a process checks the expiry date of its certificate. After a renewal, the metric shows
 /// the old date for this time at most.
@@ -96,9 +52,6 @@ pub const HTTP2_RESET_STREAMS_MAX: usize = 64;
 /// connection. Beyond this limit, the connection is closed.
 pub const HTTP2_INVALID_STREAMS_MAX: usize = 1024;
 
-/// The pause after a listener has failed to accept a connection.
-pub(crate) const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);
-
 /// The retry delay that a server suggests while it is out of service.
 pub const OUT_OF_SERVICE_RETRY_AFTER: Duration = Duration::from_millis(100);
 
@@ -118,11 +71,5 @@ pub(crate) const BUDGET_TRANSFER_TIME_MAX: Duration = Duration::from_secs(2);
 pub(crate) const BUDGET_CLOSE_PAUSE: Duration = Duration::from_millis(10);
 /// The retry delay that a server suggests when a call finds no room.
 pub(crate) const BUDGET_RETRY_AFTER: Duration = Duration::from_millis(100);
-/// How long a read by gRPC waits for room, unless its deadline is earlier.
-pub(crate) const GRPC_REPLY_WAIT_MAX: Duration = Duration::from_secs(30);
 /// The estimated memory of a call without its messages.
 pub(crate) const GRPC_CALL_BYTES: usize = 4 << 10;
-/// The items of a request up to this size are not counted before they are decoded.
-pub(crate) const GRPC_UNCOUNTED_BYTES_MAX: usize = 8 << 10;
-/// A request whose decoded items would take more memory is refused.
-pub(crate) const GRPC_DECODED_BYTES_MAX: usize = 64 << 20;

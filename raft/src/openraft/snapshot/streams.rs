@@ -13,9 +13,10 @@ use tokio_util::task::TaskTracker;
 
 use super::file::FileProgress;
 use super::pipe::SnapshotPipe;
-use crate::limits::{
-    CATCH_UP_ABSENCE_MAX, SNAPSHOT_BUFFER_BYTES, SNAPSHOT_CANCEL_INTERVAL, SNAPSHOT_KEPT_BYTES,
-};
+use crate::limits::{CATCH_UP_ABSENCE_MAX, SNAPSHOT_BUFFER_BYTES, SNAPSHOT_CANCEL_INTERVAL};
+
+/// A streamed export keeps this much of what was read. A broken connection loses less.
+const SNAPSHOT_KEPT_BYTES: u64 = 8 << 20;
 
 /// Ends the thread at the other end of the pipe when it is dropped.
 pub(super) struct PipeOwner(pub(super) Arc<SnapshotPipe>);

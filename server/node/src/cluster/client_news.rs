@@ -40,12 +40,14 @@ use super::{
     peers::{PeerNodes, cells::node_of_cell},
     replicas::Replicas,
 };
-use crate::limits::{
-    CHANNEL_LIST_BYTES_MAX, CHANNEL_PREFIX_BYTES_MAX, CHANNEL_PREFIXES_MAX, CLIENT_NEWS_TIMEOUT,
-    PEER_DIAL_PAUSE,
-};
+use crate::limits::{CHANNEL_LIST_BYTES_MAX, CLIENT_NEWS_TIMEOUT, PEER_DIAL_PAUSE};
 
 pub use self::publisher::PendingReceivers;
+
+/// Maximum number of prefixes that describe the channels of steps. Each new one costs a round trip.
+const CHANNEL_PREFIXES_MAX: usize = 16;
+/// Maximum length of one of these prefixes.
+const CHANNEL_PREFIX_BYTES_MAX: usize = 32;
 
 /// The Redis port of this node, which a crate above this one has.
 pub trait RedisPort: Send + Sync {

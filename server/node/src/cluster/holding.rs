@@ -32,7 +32,10 @@ use tokio::time::{Instant, sleep, timeout};
 pub use self::call::{AttemptVerdict, Destination, LeaderCall, PendingOutcomes, Reach};
 use self::order::{CallOrder, OrderTicket, Turn};
 use super::{leaders::Leaders, replicas::Replicas};
-use crate::limits::{HOLD_MAX, HOLD_PAUSE_MAX, SUCCESSOR_CHECK_INTERVAL};
+use crate::limits::{HOLD_MAX, HOLD_PAUSE_MAX};
+
+/// A forwarded request is repeated if its node is silent at two checks in a row, and has a successor.
+const SUCCESSOR_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The pauses between the attempts of one call.
 #[derive(Clone, Copy)]

@@ -10,7 +10,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use switchboard_engine::{GroupId, MetaState};
 use switchboard_raft::NodeId;
 
-use crate::limits::{MEMORY_SHARED_OUT_DIVISOR, MEMORY_TIGHT_BYTES, VALUE_MEMORY_ALARM_PERCENT};
+use crate::limits::VALUE_MEMORY_ALARM_PERCENT;
+
+/// A shard has little room if it may grow by less than this.
+const MEMORY_TIGHT_BYTES: i64 = 128 << 20;
+/// This last part of a node's limit is shared out equally among its shards.
+const MEMORY_SHARED_OUT_DIVISOR: u64 = 10;
 
 /// The cluster counts as one more node, which holds every group. No real node has this id.
 const WHOLE_CLUSTER: NodeId = 0;

@@ -27,6 +27,15 @@ use super::{
 };
 use crate::limits;
 
+/// How often a node measures its own memory.
+const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// How often a node asks the others for their memory, and how long it waits for them.
+const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause between these polls while a shard has little room, and has neighbours on other nodes.
+const MEMORY_TIGHT_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// While a shard has little room, its share lasts for this time, multiplied by the number of shards.
+const MEMORY_TIGHT_SHARE_AGE: Duration = Duration::from_micros(50);
+
 /// Whether a split fits, but soon will not. It copies a shard of `shard_bytes`.
 fn is_last_chance_to_split(own: MemorySample, shard_bytes: u64) -> bool {
     shard_bytes >= own.resident_bytes / MEMORY_VALUES_MIN_DIVISOR
@@ -184,7 +193,7 @@ impl MemoryWatch {
     pub(crate) async fn run(self: Arc<Self>) {
         let sample = async {
             loop {
-                sleep(limits::MEMORY_CHECK_INTERVAL).await;
+                sleep(MEMORY_CHECK_INTERVAL).await;
                 // These files are in the system's memory, so reading them waits for no disk.
                 self.sample_own_memory();
             }
@@ -201,9 +210,9 @@ impl MemoryWatch {
     fn choose_poll_interval(&self) -> Duration {
         let has_all_shards = self.replicas.shard_table().iter().all(Option::is_some);
         if self.allowance.lock().shares.is_tight && !has_all_shards {
-            limits::MEMORY_TIGHT_POLL_INTERVAL
+            MEMORY_TIGHT_POLL_INTERVAL
         } else {
-            limits::MEMORY_POLL_INTERVAL
+            MEMORY_POLL_INTERVAL
         }
     }
 
@@ -256,7 +265,7 @@ impl MemoryWatch {
             &holdings,
             &usage,
         );
-        let age_max = limits::MEMORY_TIGHT_SHARE_AGE * shards;
+        let age_max = MEMORY_TIGHT_SHARE_AGE * shards;
         let expires_at = shares.is_tight.then(|| Instant::now() + age_max);
         let allowance = MemoryAllowance { shares: Arc::new(shares), is_exhausted, expires_at };
         self.allowance.lock().clone_from(&allowance);
@@ -269,7 +278,7 @@ impl MemoryWatch {
         let others = members.iter().map(|it| it.node_id).filter(|node| *node != own_id);
         let polls = others.map(|node| async move {
             let response = self.peers.forward(node, v1::MemoryRequest {});
-            Some((node, timeout(limits::MEMORY_POLL_INTERVAL, response).await.ok()?.ok()?))
+            Some((node, timeout(MEMORY_POLL_INTERVAL, response).await.ok()?.ok()?))
         });
         let responses = join_all(polls).await;
         let mut known = self.known.lock();
@@ -295,7 +304,7 @@ impl MemoryWatch {
     /// Frees the memory that removed values have left between the others. Does not return.
     async fn defragment_when_due(&self) {
         loop {
-            sleep(limits::MEMORY_CHECK_INTERVAL).await;
+            sleep(MEMORY_CHECK_INTERVAL).await;
             let own = self.known.lock().own;
             let mut replicas = self.replicas.shard_replicas();
             // A trim makes further holes until it ends.

@@ -20,6 +20,9 @@ use self::activity::ActivityHistory;
 use super::peers::{PeerNodes, claims::OwnCluster};
 use crate::{errors, limits};
 
+/// It is at least this many election timeouts.
+const LEADERLESS_ELECTION_TIMEOUTS: u32 = 4;
+
 /// The replicas on this node: of the meta group, and of some or all shards.
 pub struct Replicas {
     peers: Arc<PeerNodes>,
@@ -240,7 +243,7 @@ impl Replicas {
 
     /// How long a group may be without a leader before that is more than an election.
     pub(crate) fn leaderless_max(&self) -> Duration {
-        let elections = self.raft.options().election_timeout * limits::LEADERLESS_ELECTION_TIMEOUTS;
+        let elections = self.raft.options().election_timeout * LEADERLESS_ELECTION_TIMEOUTS;
         limits::LEADERLESS_MAX.max(elections)
     }
 

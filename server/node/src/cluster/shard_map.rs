@@ -1,6 +1,6 @@
 //! The shard map, with which clients send each request straight to the leader of its shard.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use switchboard_api::v1;
 use switchboard_engine::{CellId, CellMap, MetaState, NodeInfo};
@@ -12,6 +12,9 @@ use crate::{
     limits,
     responses::{StreamSender, end_with_error, end_with_shutdown_error},
 };
+
+/// Changes within this time share one new shard map.
+const SHARD_MAP_DELAY: Duration = Duration::from_millis(5);
 
 /// Tells clients which nodes have and lead each shard.
 pub(crate) struct ShardMap {
@@ -74,7 +77,7 @@ impl ShardMap {
                 () = self.leaders.changed() => {}
                 () = tokio::time::sleep(limits::SHARD_MAP_INTERVAL) => {}
             }
-            tokio::time::sleep(limits::SHARD_MAP_DELAY).await;
+            tokio::time::sleep(SHARD_MAP_DELAY).await;
             let map = self.current_shard_map();
             self.latest.send_if_modified(|published| {
                 let is_changed = *published != map;

@@ -20,11 +20,15 @@ use tonic::Status;
 use super::memory_watch::MemoryWatch;
 use crate::{
     errors,
-    limits::{
-        ASSUMED_MEMORY_BYTES, CLUSTER_STREAMS_MAX, OPERATOR_STREAMS_MAX, UNREAD_CHANGES_DIVISOR,
-        WATCH_MEMORY_DIVISOR, WATCH_STREAM_BYTES,
-    },
+    limits::{CLUSTER_STREAMS_MAX, OPERATOR_STREAMS_MAX, WATCH_MEMORY_DIVISOR},
 };
+
+/// The changes of values that wait for their watchers may take this part of it.
+const UNREAD_CHANGES_DIVISOR: u64 = 8;
+/// The node's memory for these limits, if the system does not tell it.
+const ASSUMED_MEMORY_BYTES: u64 = 4 << 30;
+/// The estimated memory of a watch's stream, with its tasks and buffers.
+const WATCH_STREAM_BYTES: u64 = 32 << 10;
 
 pub struct WatchLimits {
     memory: Arc<MemoryWatch>,

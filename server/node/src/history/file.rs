@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use switchboard_api::v1::ClusterEvent;
 use switchboard_engine::fs::{RealFiles, read_whole, write_atomic};
 
-use crate::limits::EVENTS_FILE_BYTES_MAX;
+/// Maximum size of the file of events.
+const EVENTS_FILE_BYTES_MAX: usize = 16 << 20;
 
 pub(super) const FILE_NAME: &str = "events.json";
 const VERSION: u32 = 1;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use switchboard_engine::{
@@ -11,13 +11,13 @@ use switchboard_engine::{
 use switchboard_raft::shard_of;
 
 use super::error::ValueResult;
-use crate::{
-    cluster::{
-        memory_watch::{MemoryAllowance, MemoryWatch},
-        replicas::Replicas,
-    },
-    limits::VALUE_MEMORY_ALARM_TIME,
+use crate::cluster::{
+    memory_watch::{MemoryAllowance, MemoryWatch},
+    replicas::Replicas,
 };
+
+/// So does a write that was refused for lack of memory, for this time.
+const VALUE_MEMORY_ALARM_TIME: Duration = Duration::from_secs(60);
 
 impl MemoryAllowance {
     /// The memory that the values of a group may take.

@@ -40,8 +40,11 @@ use crate::{
         replicas::{Replicas, pass_time},
     },
     errors,
-    limits::{SCAN_SHARDS_IN_FLIGHT_MAX, VALUE_RESPONSE_BYTES},
+    limits::VALUE_RESPONSE_BYTES,
 };
+
+/// How many shards one scan asks at the same time.
+const SCAN_SHARDS_IN_FLIGHT_MAX: usize = 4;
 
 /// Any replica answers a read of the Redis protocol, also without a lease.
 const STALE_REDIS_READ: PlantedBug = PlantedBug("stale-redis-read");

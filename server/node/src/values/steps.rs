@@ -32,8 +32,11 @@ use super::{
 use crate::{
     cluster::{client_news::ClientNews, leaders::Leaders, peers::PeerNodes, replicas::Replicas},
     errors,
-    limits::{ACTIVITY_SECONDS, SPLIT_LOSS_PERIOD},
+    limits::ACTIVITY_SECONDS,
 };
+
+/// The steps that a split would harm are remembered for once to twice this time.
+const SPLIT_LOSS_PERIOD: Duration = Duration::from_secs(24 * 3_600);
 
 /// How the keys without a user are spread over the shards.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]

@@ -14,11 +14,10 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 use switchboard_api::v1;
 
-use crate::{
-    cluster::replicas::Replicas,
-    latencies::LatencyCounts,
-    limits::{ACTIVITY_SECONDS, TRAFFIC_STRIPES},
-};
+use crate::{cluster::replicas::Replicas, latencies::LatencyCounts, limits::ACTIVITY_SECONDS};
+
+/// Number of separate counters for the traffic of values, so that event loops seldom share a lock.
+const TRAFFIC_STRIPES: usize = 16;
 
 /// Reads and writes that were answered together.
 #[derive(Clone, Copy, Default)]

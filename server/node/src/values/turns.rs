@@ -4,13 +4,16 @@
 //! nearly every time. So after a conflict, the leader answers the reads of updates one by one, each after
 //! the write of the one before. Turns are not replicated, because correctness does not depend on them.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use switchboard_engine::{Command, UpdateTurn, UpdateTurns, ValueKey};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::limits::{UPDATE_TURN_FIRST, UPDATE_TURN_MAX};
+/// How long the leader keeps the turn of an update that has had no conflict.
+const UPDATE_TURN_FIRST: Duration = Duration::from_millis(100);
+/// The longest turn of an update, and the longest wait for one.
+const UPDATE_TURN_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct LeaderTurns {

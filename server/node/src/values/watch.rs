@@ -16,7 +16,10 @@ use super::{
     forwarding::forward_watch,
     view::{ChangedValue, ListedValue, WatchFilter},
 };
-use crate::{cluster::watches::ShardWatch, limits::WATCHED_SHARD_BYTES};
+use crate::cluster::watches::ShardWatch;
+
+/// The estimated memory that a watch of values needs for each shard.
+const WATCHED_SHARD_BYTES: u64 = 2 << 10;
 
 /// The stream never skips a change. It ends with an error instead.
 pub type ValueChanges = BoxStream<'static, ValueResult<ChangedValue>>;

@@ -23,8 +23,12 @@ use super::connection::{HttpConnection, SharedConnection};
 use crate::{
     Readiness,
     connections::LimitedListener,
-    limits::{HTTP_IDLE_AT_LIMIT_MIN, HTTP_IDLE_AT_OUTAGE_MAX, HTTP_IDLE_MAX, HTTP_READ_BYTES_MAX},
+    limits::{HTTP_IDLE_AT_LIMIT_MIN, HTTP_IDLE_AT_OUTAGE_MAX, HTTP_IDLE_MAX},
 };
+
+/// The longest read from an HTTP connection. The server's buffer grows only if a read fills it, and
+/// would otherwise keep 400 KiB for each connection that has once sent a large body.
+const HTTP_READ_BYTES_MAX: usize = 16_000;
 
 pub(super) struct BoundedListener {
     listener: LimitedListener,

@@ -18,7 +18,10 @@ use std::{
     time::Duration,
 };
 
-use crate::limits::{LOG_LINES_MAX, LOG_PAUSE};
+use crate::limits::LOG_LINES_MAX;
+
+/// How long a log line may wait if it follows another one closely.
+const LOG_PAUSE: Duration = Duration::from_millis(20);
 
 /// A command for the writing thread.
 enum WriterCommand {

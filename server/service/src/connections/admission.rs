@@ -4,6 +4,7 @@ use std::{
     collections::{HashMap, VecDeque},
     future::pending,
     sync::{Arc, OnceLock, Weak},
+    time::Duration,
 };
 
 use parking_lot::Mutex;
@@ -13,12 +14,14 @@ use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
 use super::counts::{ConnectionSlot, PortCounts, PortRule, count_spare_slots};
-use crate::{
-    CertificateRole,
-    limits::{
-        FULL_PORT_RETRY_AFTER, SPARE_SLOT_CHECK_INTERVAL, SPARE_SLOT_TIME_MAX, SPARE_SLOT_TIME_MIN,
-    },
-};
+use crate::{CertificateRole, limits::SPARE_SLOT_TIME_MAX};
+
+/// After this time, such a connection gives way to a newer one.
+const SPARE_SLOT_TIME_MIN: Duration = Duration::from_millis(100);
+/// How often a new connection looks for a free spare slot.
+const SPARE_SLOT_CHECK_INTERVAL: Duration = Duration::from_millis(2);
+/// The retry delay that a full port suggests.
+const FULL_PORT_RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// The limit of one port.
 #[derive(Debug)]

@@ -12,11 +12,25 @@ use tokio::time::Instant;
 use crate::{
     CertificateRole,
     limits::{
-        CONNECTIONS_ALARM_TIME, GRPC_CONNECTION_BYTES, GRPC_CONNECTIONS_MAX, GRPC_MEMORY_DIVISOR,
-        HTTP_CONNECTIONS_MAX, OWN_FILES_DIVISOR, OWN_FILES_MIN, PORT_FILES_DIVISOR,
-        ROLE_RESERVE_DIVISOR, ROLE_RESERVE_MIN, SPARE_SLOTS_MAX,
+        CONNECTIONS_ALARM_TIME, GRPC_CONNECTIONS_MAX, GRPC_MEMORY_DIVISOR, HTTP_CONNECTIONS_MAX,
+        ROLE_RESERVE_MIN,
     },
 };
+
+/// About the memory of an idle gRPC connection with TLS.
+const GRPC_CONNECTION_BYTES: u64 = 128 * 1024;
+/// A gRPC or HTTP port takes at most the process's open files divided by this number.
+const PORT_FILES_DIVISOR: usize = 8;
+/// A process keeps its open files divided by this number from its clients. It needs them for its
+/// data, its own connections, and the slots below.
+const OWN_FILES_DIVISOR: usize = 16;
+/// It keeps at least so many, or a quarter if that is less.
+const OWN_FILES_MIN: usize = 256;
+/// Beyond its limit, a port takes the limit divided by this number of gateways, and as many of chat
+/// processes and of operators.
+const ROLE_RESERVE_DIVISOR: usize = 8;
+/// Maximum number of connections to a full port that are neither admitted nor closed yet.
+const SPARE_SLOTS_MAX: usize = 128;
 
 /// The number of files that this process may have open. `None`: no limit.
 #[must_use]

@@ -32,8 +32,10 @@ use crate::{
     Readiness,
     budget::{ClientAccount, ClientBudget},
     event_loops,
-    limits::EXPIRED_CALLS_TIME_MAX,
 };
+
+/// How long calls in flight may take to end after the caller's certificate has expired.
+const EXPIRED_CALLS_TIME_MAX: Duration = Duration::from_secs(5);
 
 pub(super) struct ConnectionServers {
     pub(super) server: Server,

@@ -17,7 +17,10 @@ use switchboard_api::{FILE_DESCRIPTOR_SET, limits::ITEMS_PER_BATCH_MAX};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
-use crate::limits::{GRPC_DECODED_BYTES_MAX, GRPC_UNCOUNTED_BYTES_MAX};
+/// The items of a request up to this size are not counted before they are decoded.
+const GRPC_UNCOUNTED_BYTES_MAX: usize = 8 << 10;
+/// A request whose decoded items would take more memory is refused.
+const GRPC_DECODED_BYTES_MAX: usize = 64 << 20;
 
 /// The size of a decoded `bytes` field, which is the largest kind.
 const FIELD_BYTES: usize = 32;

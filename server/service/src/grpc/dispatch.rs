@@ -1,6 +1,6 @@
 //! Finds the rpc of each call, checks the caller's role, and runs the handler.
 
-use std::{collections::HashMap, convert::Infallible, future::ready, sync::Arc};
+use std::{collections::HashMap, convert::Infallible, future::ready, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{
@@ -25,8 +25,10 @@ use super::{
 use crate::{
     CertificateRole::{Application, Chat, Gateway, Node, Operator},
     budget::{BudgetShare, build_reply},
-    limits::GRPC_REPLY_WAIT_MAX,
 };
+
+/// How long a read by gRPC waits for room, unless its deadline is earlier.
+const GRPC_REPLY_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The rpcs that every server has: health checks and reflection.
 pub const STANDARD_PERMISSIONS: &[Permission] = &[

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::join_all;
 use switchboard_api::v1::TellClientsRequest;
@@ -11,10 +12,10 @@ use switchboard_raft::NodeId;
 use tokio::time::{sleep, timeout};
 
 use super::ClientNews;
-use crate::{
-    cluster::leaders::Leaders,
-    limits::{CLIENT_NEWS_TIMEOUT, PUBLISHER_CHECK_INTERVAL},
-};
+use crate::{cluster::leaders::Leaders, limits::CLIENT_NEWS_TIMEOUT};
+
+/// How often a node with a Redis port checks that the leaders, which publish, have kept running.
+const PUBLISHER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Notices a leader that has come and gone between two checks.
 #[derive(Default)]

@@ -18,10 +18,10 @@ use tokio::{
 use tonic::Status;
 
 use super::{ClientNews, ask_nodes};
-use crate::limits::{
-    CLIENT_NEWS_TIMEOUT, PUBLICATION_BATCH_BYTES, PUBLICATION_QUEUE_BYTES_MAX,
-    PUBLICATIONS_QUEUED_MAX,
-};
+use crate::limits::{CLIENT_NEWS_TIMEOUT, PUBLICATION_QUEUE_BYTES_MAX, PUBLICATIONS_QUEUED_MAX};
+
+/// The size of one call with publications.
+const PUBLICATION_BATCH_BYTES: usize = 256 << 10;
 
 /// The publications of one command or step, for one node.
 struct QueuedPublications {

@@ -31,6 +31,11 @@ use super::{
 };
 use crate::limits;
 
+/// Links from this node to each other cell. One is used, and the others stand by.
+const CELL_LINKS: usize = 3;
+/// Connections for reports and copies that this node keeps open.
+const CELL_CHANNELS_MAX: usize = 4_096;
+
 /// The id under which a cell gets forwarded requests.
 pub(crate) fn node_of_cell(cell: CellId) -> NodeId {
     NodeId::MAX - NodeId::from(cell)
@@ -111,8 +116,7 @@ impl PeerNodes {
         let stop = self.stop.child_token();
         let count = cell.addresses.len();
         let first = first % count.max(1);
-        let addresses =
-            cell.addresses.iter().cycle().skip(first).take(count.min(limits::CELL_LINKS));
+        let addresses = cell.addresses.iter().cycle().skip(first).take(count.min(CELL_LINKS));
         let links = addresses
             .map(|it| PeerLink::start(self.cell_target(it, cell.cluster_id), stop.clone()))
             .collect();
@@ -167,7 +171,7 @@ impl PeerNodes {
         if let Some(channel) = channels.get(address) {
             return Ok(channel.clone());
         }
-        if channels.len() >= limits::CELL_CHANNELS_MAX {
+        if channels.len() >= CELL_CHANNELS_MAX {
             channels.clear();
         }
         let endpoint = self.cell_target(address, [0; 16]).endpoint().map_err(io::Error::other)?;

@@ -4,14 +4,21 @@
 use std::{
     collections::BTreeMap,
     sync::{Arc, OnceLock},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use switchboard_api::v1::ClusterSummary;
 use switchboard_raft::NodeId;
 use switchboard_service::format_date;
 
-use crate::{hex, limits};
+use crate::hex;
+
+/// A cluster that has not called for this time no longer claims the address of a node.
+const ADDRESS_CLAIM_AGE_MAX: Duration = Duration::from_secs(5);
+/// The most nodes of other clusters that a node remembers as callers.
+const REFUSED_CALLERS_MAX: usize = 64;
+/// An alarm leaves out a longer address of such a caller.
+const CALLER_ADDRESS_BYTES_MAX: usize = 300;
 
 /// No node knows which of two clusters the operator wants, so the advice is the same for both.
 const TWO_CLUSTERS_ADVICE: &str = "Stop the nodes of the cluster that you do not want, and keep \
@@ -146,7 +153,7 @@ pub(super) struct RefusedCallers {
 
 impl RefusedCallers {
     pub(super) fn forget_silent(&mut self, now: Instant) {
-        let is_recent = |at: Instant| now.duration_since(at) < limits::ADDRESS_CLAIM_AGE_MAX;
+        let is_recent = |at: Instant| now.duration_since(at) < ADDRESS_CLAIM_AGE_MAX;
         self.last_cell_call.take_if(|at| !is_recent(*at));
         self.clusters.retain(|_, cluster| {
             cluster.calls.retain(|_, call| is_recent(call.at));
@@ -162,7 +169,7 @@ impl RefusedCallers {
     pub(super) fn record_node(&mut self, id: ClusterId, node: NodeId, call: RefusedCall) -> bool {
         let is_known = self.clusters.get(&id).is_some_and(|it| it.calls.contains_key(&node));
         let count: usize = self.clusters.values().map(|cluster| cluster.calls.len()).sum();
-        if !is_known && count >= limits::REFUSED_CALLERS_MAX {
+        if !is_known && count >= REFUSED_CALLERS_MAX {
             return false;
         }
         let cluster = self.clusters.entry(id).or_default();
@@ -207,7 +214,7 @@ fn describe_cluster(id: ClusterId, summary: Option<&ClusterSummary>) -> String {
 
 fn describe_node(node: NodeId, call: &RefusedCall) -> String {
     let address = call.summary.as_ref().map_or("", |summary| &summary.address);
-    if (1..=limits::CALLER_ADDRESS_BYTES_MAX).contains(&address.len()) {
+    if (1..=CALLER_ADDRESS_BYTES_MAX).contains(&address.len()) {
         format!("node {node} at {}", address.escape_debug())
     } else {
         format!("node {node}")
@@ -248,11 +255,11 @@ mod tests {
         callers.record_node(OLD, 4, call(start, true));
         assert_eq!(find_claim_when_restored(&callers), Some(AddressClaim::Member));
 
-        let later = start + limits::ADDRESS_CLAIM_AGE_MAX;
+        let later = start + ADDRESS_CLAIM_AGE_MAX;
         callers.record_node(OLD, 2, call(later, false));
         callers.forget_silent(later);
         assert_eq!(find_claim_when_restored(&callers), None);
-        callers.forget_silent(later + limits::ADDRESS_CLAIM_AGE_MAX);
+        callers.forget_silent(later + ADDRESS_CLAIM_AGE_MAX);
         assert!(callers.is_empty());
     }
 
@@ -306,10 +313,10 @@ mod tests {
     fn the_callers_are_bounded() {
         let now = Instant::now();
         let mut callers = RefusedCallers::default();
-        for node in 0..=limits::REFUSED_CALLERS_MAX as u64 {
+        for node in 0..=REFUSED_CALLERS_MAX as u64 {
             callers.record_node(OLD, node, call(now, false));
         }
-        assert_eq!(callers.clusters[&OLD].calls.len(), limits::REFUSED_CALLERS_MAX);
+        assert_eq!(callers.clusters[&OLD].calls.len(), REFUSED_CALLERS_MAX);
         callers.record_node(OLD, 0, call(now, true));
         assert_eq!(find_claim_when_restored(&callers), Some(AddressClaim::Member));
     }

@@ -7,7 +7,7 @@
 //! The peer closes a connection when the certificate that has opened it expires. So after a renewal,
 //! the link moves to a new connection, at a moment when no call is in flight.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use switchboard_api::{
@@ -30,6 +30,17 @@ use tonic::{Status, transport::Channel};
 
 use super::{claims::OwnClusterSource, handshake::HandshakeError, queue::PeerCallQueue};
 use crate::limits;
+
+/// How often a link checks whether the certificate of its node has been renewed.
+const LINK_RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a link has failed to move to a connection with the renewed certificate.
+const LINK_RENEWAL_RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// How long a link holds new calls back for that move, while it waits for earlier answers.
+const LINK_PAUSE_MAX: Duration = Duration::from_millis(200);
+const LINK_PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(1);
+/// After a node is added, its peers may refuse it until they have learned of it. So many of these
+/// refusals in a row, which take 3 s, raise no alarm.
+const UNANNOUNCED_REFUSALS_MAX: u64 = 30;
 
 /// The address of a peer, and the hello that begins each stream to it.
 #[derive(Clone)]
@@ -165,7 +176,7 @@ async fn keep_connected(
         let is_refused = end.code() == tonic::Code::FailedPrecondition;
         early_refusals =
             if is_refused && is_unannounced(target, &end) { early_refusals + 1 } else { 0 };
-        if is_refused && !(1..=limits::UNANNOUNCED_REFUSALS_MAX).contains(&early_refusals) {
+        if is_refused && !(1..=UNANNOUNCED_REFUSALS_MAX).contains(&early_refusals) {
             // A refusal lasts until an operator acts, so it is logged once and not at every attempt.
             let address = &target.address;
             let reason = end.message();
@@ -211,7 +222,7 @@ async fn prepare_renewal(
         return std::future::pending().await;
     }
     while target.loaded_certificate() == certificate {
-        sleep(limits::LINK_RENEWAL_CHECK_INTERVAL).await;
+        sleep(LINK_RENEWAL_CHECK_INTERVAL).await;
     }
     loop {
         let opening = LinkConnection::open_verified(target, endpoint);
@@ -221,7 +232,7 @@ async fn prepare_renewal(
             tracing::info!(address = target.address, "link moves to the renewed certificate");
             return connection;
         }
-        sleep(limits::LINK_RENEWAL_RETRY_PAUSE).await;
+        sleep(LINK_RENEWAL_RETRY_PAUSE).await;
     }
 }
 
@@ -230,10 +241,10 @@ async fn pause_until_answered(source: &RequestSource<PeerCallQueue>) -> bool {
     source.with_queue(|queue| queue.set_paused(true));
     let answered = async {
         while source.with_queue(|queue| queue.has_calls_in_flight()) {
-            sleep(limits::LINK_PAUSE_CHECK_INTERVAL).await;
+            sleep(LINK_PAUSE_CHECK_INTERVAL).await;
         }
     };
-    let is_answered = timeout(limits::LINK_PAUSE_MAX, answered).await.is_ok();
+    let is_answered = timeout(LINK_PAUSE_MAX, answered).await.is_ok();
     source.with_queue(|queue| queue.set_paused(is_answered));
     is_answered
 }

@@ -29,7 +29,10 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::{Replicas, activity::ActivityHistory};
-use crate::{errors, limits::STALL_CHECK_INTERVAL};
+use crate::errors;
+
+/// How often a request of messages checks whether the shards that it waits for have stalled.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Why a command has no reply.
 #[derive(Clone, Copy)]
