@@ -220,7 +220,9 @@ impl CellRequest {
         match self {
             Self::Report(report) => {
                 out.put_slice(&[1, report.is_some().into()]);
-                report.iter().for_each(|it| it.encode(&mut out));
+                if let Some(report) = report {
+                    report.encode(&mut out);
+                }
             }
             Self::Change(change, shards) => {
                 out.put_u8(2);
@@ -238,14 +240,18 @@ impl CellRequest {
                 };
                 out.put_u8(kind);
                 out.put_u32_le(*successor);
-                from.into_iter().for_each(|it| out.put_u64_le(it));
+                if let Some(from) = from {
+                    out.put_u64_le(from);
+                }
             }
             Self::Leave(cluster) => out.put_slice(&[&[8], &cluster[..]].concat()),
             Self::CheckConfirmed(cluster) => out.put_slice(&[&[9], &cluster[..]].concat()),
             Self::CreateReplicas(cluster, groups) => {
                 out.put_slice(&[&[10], &cluster[..]].concat());
                 put_count(&mut out, groups.len());
-                groups.iter().for_each(|id| out.put_u32_le(*id));
+                for id in groups {
+                    out.put_u32_le(*id);
+                }
             }
         }
         out.freeze()

@@ -79,7 +79,7 @@ mod transfer;
 const BEHIND_AFTER_MS: u64 = 3_000;
 /// A leader transfers a group of its own accord only if a majority has answered within this time.
 const QUORUM_RECENT_MAX: Duration = Duration::from_secs(1);
-/// The longest time for which they wait.
+/// The longest time for which commands wait to share the entry of a later proposal.
 const DEFERRED_WAIT_MAX: Duration = Duration::from_secs(1);
 /// A group that stops waits this long for tasks that still use its disk or wait for a peer.
 const GROUP_STOP_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -103,7 +103,7 @@ pub struct Group {
     log_users: TaskTracker,
     admission: Arc<DiskAdmission>,
     health: Arc<ReplicaHealth>,
-    /// What the health was when the replica last acted on it.
+    /// `was_frozen` and `was_withdrawn` are the health that `follow_health` has last acted on.
     was_frozen: AtomicBool,
     was_withdrawn: AtomicBool,
     role_changes: watch::Sender<()>,
@@ -550,7 +550,7 @@ impl Group {
         &self.health
     }
 
-    /// Unlike [`Self::voters`], this does not wait for a replica that hangs.
+    /// The voters. Unlike [`Self::voters`], this does not wait for a replica that hangs.
     pub(crate) fn known_voters(&self) -> Vec<NodeId> {
         self.raft.metrics().borrow_watched().membership_config.voter_ids().collect()
     }
@@ -560,7 +560,7 @@ impl Group {
         metrics.borrow_watched().membership_config.nodes().map(|(node, ())| *node).collect()
     }
 
-    /// A leader without a recent quorum does not know how far its followers have caught up.
+    /// Whether a majority has just answered. Otherwise a leader does not know its followers' lag.
     pub(crate) fn has_recent_quorum(&self) -> bool {
         let acked = self.raft.metrics().borrow_watched().last_quorum_acked;
         acked.is_some_and(|acked| openraft::Instant::elapsed(&*acked) < QUORUM_RECENT_MAX)
@@ -576,7 +576,7 @@ impl Group {
         held.iter().flatten().map(|at| at.index).max().unwrap_or(0)
     }
 
-    /// Acts on a new judgement.
+    /// Acts on a new judgement of the health monitor.
     pub(crate) fn follow_health(&self, disk: DiskState, lacks_room: bool) {
         self.admission.update(disk, lacks_room);
         let is_frozen = self.health.is_frozen();

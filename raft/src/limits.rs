@@ -1,4 +1,4 @@
-//! Every bound of this crate, with assertions for the relations between them.
+//! The bounds that users meet or that files share, with assertions for the relations between them.
 //!
 //! Each numeric constant has its unit in its name. Bounds that an operator can change have their
 //! default here and a field in [`crate::NodeOptions`].
@@ -225,7 +225,8 @@ const _: () = assert!(SEGMENT_BYTES_MIN as usize >= 4 * ENTRY_BYTES_MAX);
 pub const STEP_BYTES_MAX: usize = 1_600 << 10;
 /// Maximum length of the reply to one step. A message between nodes has to carry it.
 pub const STEP_REPLY_BYTES_MAX: usize = 12 << 20;
-/// Nor does one that has taken this long, so that a pipeline of long scripts meets no timeout.
+/// An answer that has taken this long takes no further reply, so that a pipeline of long scripts
+/// meets no timeout.
 pub(crate) const STEP_ANSWER_TIME: Duration = Duration::from_secs(1);
 /// Maximum number of requests that wait in an executor. As many may wait before it.
 pub(crate) const STEP_REQUESTS_MAX: usize = 16_384;

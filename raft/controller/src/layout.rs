@@ -43,7 +43,9 @@ impl<'a> ReplicaLayout<'a> {
         let mut layout = Self { view, replicas: BTreeMap::new(), loads: BTreeMap::new() };
         for (shard, placed) in &view.shards {
             layout.replicas.insert(*shard, placed.replicas.clone());
-            placed.replicas.iter().for_each(|node| layout.add_load(*shard, *node));
+            for node in &placed.replicas {
+                layout.add_load(*shard, *node);
+            }
         }
         for moving in view.moves() {
             let to = moving.replica.to;

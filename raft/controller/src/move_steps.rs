@@ -15,8 +15,8 @@ use crate::{
 
 /// A new replica gets a snapshot instead of a log that is longer than this.
 const REPLAY_BYTES_MAX: u64 = 8 << 20;
-/// A distant replica always has more entries in flight. It counts as caught up if it lags by at most this
-/// time, which covers the longest round trip between nodes.
+/// A distant replica always has many entries in flight. It counts as caught up if it lags by at most
+/// this time, which covers the longest round trip between nodes.
 const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(1);
 /// How often the replica is checked within that time.
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(20);

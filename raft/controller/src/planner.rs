@@ -67,7 +67,9 @@ pub(crate) fn plan_round(view: &PlacementView) -> MoveRound {
 pub(crate) fn plan_rounds(view: &PlacementView) -> (Vec<Vec<ReplicaMove>>, PlacementView) {
     let mut view = view.clone();
     // Only its next report shows whether a full node has to give up more.
-    view.nodes.values_mut().for_each(|node| node.sheds_replica = false);
+    for node in view.nodes.values_mut() {
+        node.sheds_replica = false;
+    }
     let mut rounds = Vec::new();
     loop {
         let moves = plan_round(&view).moves;
@@ -82,7 +84,9 @@ pub(crate) fn plan_rounds(view: &PlacementView) -> (Vec<Vec<ReplicaMove>>, Place
 /// The view after the recorded moves and these further ones.
 fn finish_moves(view: &PlacementView, moves: &[ReplicaMove]) -> PlacementView {
     let mut layout = ReplicaLayout::new(view);
-    moves.iter().for_each(|moved| layout.add_move(*moved));
+    for moved in moves {
+        layout.add_move(*moved);
+    }
     let mut after = view.clone();
     for (shard, placed) in &mut after.shards {
         placed.replicas = layout.nodes_of(*shard).to_vec();

@@ -43,7 +43,7 @@ use crate::{
 
 /// A group waits for this much log for each byte of its last checkpoint, if the log has room.
 const LOG_BYTES_PER_CHECKPOINT_BYTE: u64 = 8;
-/// The log between two checkpoints grows to at most this many times [`CHECKPOINT_BYTES`], unless
+/// The log between two checkpoints grows to at most this many times `CHECKPOINT_BYTES`, unless
 /// the checkpoint itself is larger.
 const CHECKPOINT_STRETCH_MAX: u64 = 4;
 

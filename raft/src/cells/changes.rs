@@ -95,8 +95,7 @@ impl<'a> CellEditor<'a> {
             if *found != cell.name {
                 return Err(Refused(format!("the cluster at {address} is cell {found}")));
             }
-            let is_active = report.map.is_active();
-            check_serving(&report.map).or_else(|error| is_active.then_some(()).ok_or(error))
+            if report.map.is_active() { Ok(()) } else { check_serving(&report.map) }
         });
         answer.map_err(|error| match error {
             Refused(_) if is_known => error.with_context(format!(
@@ -116,7 +115,7 @@ impl<'a> CellEditor<'a> {
                 let text = format!("cell {} has been down, and waits for the others", own.name);
                 return Err(CellError::Unavailable(text));
             }
-            let is_heard = |id| meta.other_gateways().any(|it| it.0 == id);
+            let is_heard = |id| meta.other_gateways().any(|(cell, _)| cell == id);
             match map.others().find(|(id, _)| own.generation() > 0 && !is_heard(*id)) {
                 Some((_, silent)) => Err(CellError::Unavailable(format!(
                     "cell {} has not heard from cell {} since its restore",
@@ -148,14 +147,20 @@ impl<'a> CellEditor<'a> {
             .change(|MapDraft { meta, map, .. }| {
                 if meta.cells().is_none() {
                     is_empty?;
-if theirs.key_routing == KeyRouting::HashTag && !meta.supports(FormatFeature::HashTags) {
-let text = "the cells use hash tags: run `switchboard cluster upgrade` on the new one";
-return Err(Refused(text.to_owned()));
-}
+                    let needs_hash_tags = theirs.key_routing == KeyRouting::HashTag;
+                    if needs_hash_tags && !meta.supports(FormatFeature::HashTags) {
+                        let text = "the cells use hash tags: run `switchboard cluster upgrade` on \
+                                    the new one";
+                        return Err(Refused(text.to_owned()));
+                    }
                     map.clone_from(theirs);
-                    (map.own, map.phase, map.departure, map.arrival) =
-                        (own, CellPhase::Joining, None, None);
-                    map.shards.iter_mut().for_each(|it| it.group = None);
+                    map.own = own;
+                    map.phase = CellPhase::Joining;
+                    map.departure = None;
+                    map.arrival = None;
+                    for owner in &mut map.shards {
+                        owner.group = None;
+                    }
                 }
                 Ok(())
             })
@@ -312,5 +317,8 @@ pub(super) fn list_shards_at(map: &CellMap, cell: CellId) -> Vec<u32> {
         map.moves().any(|it| it.range().shard() == shard && [map.own, it.partner].contains(&cell))
     };
     let shards = (0..).zip(&map.shards);
-    shards.filter(|(shard, it)| it.cell == cell || is_moving(*shard)).map(|it| it.0).collect()
+    shards
+        .filter(|(shard, it)| it.cell == cell || is_moving(*shard))
+        .map(|(shard, _)| shard)
+        .collect()
 }

@@ -122,7 +122,7 @@ impl ReportExchange {
     /// Returns when the leadership ends or a cell is added or removed.
     async fn lead_own_cell(&self, before: &CellMap) {
         let has_same_cells =
-            |map: &CellMap| map.others().map(|it| it.0).eq(before.others().map(|it| it.0));
+            |map: &CellMap| map.others().map(|(id, _)| id).eq(before.others().map(|(id, _)| id));
         while let Some(map) = self.map_if_leader().filter(has_same_cells) {
             let pause =
                 self.prepare_pause(map.arrival.is_some() || map.phase == CellPhase::Joining);

@@ -90,7 +90,9 @@ impl<'a> LostShards<'a> {
         self.change_unless_overtaken(before, lost, |draft| {
             let own = &mut draft.map.cells[usize::from(draft.map.own)];
             own.version = own.version.max(first_version_of(generation));
-            lost.iter().for_each(|range| take_next_version(draft, *range, None));
+            for range in lost.iter() {
+                take_next_version(draft, *range, None);
+            }
             draft.release_groups();
         })
         .await?;
@@ -98,7 +100,9 @@ impl<'a> LostShards<'a> {
         let ids: Vec<_> = lost.iter().map(|it| next_group(&map, *it)).collect::<Result<_, _>>()?;
         let nodes = self.create_groups(&ids, generation).await?;
         self.change_unless_overtaken(&map, lost, |draft| {
-            lost.iter().zip(ids).for_each(|(range, id)| take_next_version(draft, *range, Some(id)));
+            for (range, id) in lost.iter().zip(ids) {
+                take_next_version(draft, *range, Some(id));
+            }
             draft.nodes = nodes.into_iter().collect();
         })
         .await?;
@@ -152,9 +156,10 @@ impl<'a> LostShards<'a> {
         generation: u8,
     ) -> Result<BTreeSet<NodeId>, CellError> {
         let dated = Position::after_restore(Position::NONE, self.local.options().clock.unix_ms());
-        let (generation, index) = match planted_bugs::LOST_SHARD_REPEATS.is_planted() {
-            true => (0, 0),
-            false => (generation, dated.map_or(0, Position::index)),
+        let (generation, index) = if planted_bugs::LOST_SHARD_REPEATS.is_planted() {
+            (0, 0)
+        } else {
+            (generation, dated.map_or(0, Position::index))
         };
         let mut voters = BTreeSet::from([self.local.id()]);
         let (format, ranked) = self.groups.read_meta(|meta| (meta.format(), rank_nodes(meta)));
@@ -283,7 +288,9 @@ pub(super) fn end_orphaned_arrival(
         draft.map.arrival.take_if(|it| it.successor == arrival.successor);
         let parts = draft.map.shards.len() / range.shards() as usize;
         let owners = &mut draft.map.shards[range.shard() as usize * parts..][..parts];
-        owners.iter_mut().for_each(|it| it.group = None);
+        for owner in owners {
+            owner.group = None;
+        }
     }
     Ok(())
 }

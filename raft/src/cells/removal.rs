@@ -83,10 +83,13 @@ impl<'a> CellRemoval<'a> {
         for ((id, cell), answer) in before.others().zip(answers) {
             let name = &cell.name;
             let is_named = names.contains(&cell.name);
-            let answer = answer.and_then(|it| match speaks_for_its_cell(&it.map, &map) {
-                true => Ok(it),
-                false => check_serving(&it.map)
-                    .and(Err(CellError::Unavailable(format!("cell {name} has changed")))),
+            let answer = answer.and_then(|it| {
+                if speaks_for_its_cell(&it.map, &map) {
+                    Ok(it)
+                } else {
+                    check_serving(&it.map)
+                        .and(Err(CellError::Unavailable(format!("cell {name} has changed"))))
+                }
             });
             match answer {
                 _ if map.cell(id).is_removed => {}
@@ -145,7 +148,9 @@ impl<'a> CellRemoval<'a> {
                 if !is_settled {
                     return Err(CellError::unavailable("the cells have changed meanwhile"));
                 }
-                reports.iter().chain([&own]).for_each(|it| draft.merge_owners(&it.map));
+                for report in reports.iter().chain([&own]) {
+                    draft.merge_owners(&report.map);
+                }
                 for report in reports.iter().chain([&own]) {
                     let arrival = report.map.arrival.as_ref();
                     if arrival.is_some_and(|it| draft.map.cell(it.partner).is_removed) {

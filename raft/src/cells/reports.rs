@@ -48,9 +48,12 @@ impl CellReporter {
         &'a self,
         map: &'a CellMap,
     ) -> BoxFuture<'a, Vec<Result<CellReport, CellError>>> {
-        join_all(map.cells.iter().map(async |cell| match cell.is_removed {
-            true => Err(CellError::Refused(format!("cell {} is removed", cell.name))),
-            false => self.request_report(cell, None).await,
+        join_all(map.cells.iter().map(async |cell| {
+            if cell.is_removed {
+                Err(CellError::Refused(format!("cell {} is removed", cell.name)))
+            } else {
+                self.request_report(cell, None).await
+            }
         }))
     }
 
@@ -69,9 +72,10 @@ impl CellReporter {
         {
             let addresses = cell.addresses.join(", ");
             let found = report.map.cell(report.map.own);
-            return Err(CellError::Refused(match self.map.belongs_to(&report.map) {
-                true => format!("cell {} answers at {addresses}, not {}", found.name, cell.name),
-                false => format!("the cluster at {addresses} belongs to other cells"),
+            return Err(CellError::Refused(if self.map.belongs_to(&report.map) {
+                format!("cell {} answers at {addresses}, not {}", found.name, cell.name)
+            } else {
+                format!("the cluster at {addresses} belongs to other cells")
             }));
         }
         Ok(report)
@@ -168,7 +172,7 @@ impl CellReporter {
         let mut is_news = false;
         self.map
             .change(|draft| {
-                let known = draft.meta.other_gateways().find(|it| it.0 == cell);
+                let known = draft.meta.other_gateways().find(|(id, _)| *id == cell);
                 is_news = draft.absorb(report)
                     && known.is_none_or(|(_, it)| {
                         it.version < told.version

@@ -118,7 +118,9 @@ impl<'a> CellResumption<'a> {
         // The addresses at which each cell was asked, and why it did not answer.
         let mut asked = BTreeMap::new();
         loop {
-            heard.iter().for_each(|it| merge_cells(&mut map, &it.map));
+            for report in &heard {
+                merge_cells(&mut map, &report.map);
+            }
             check_can_resume(&map)?;
             let is_due = |(id, cell): &(CellId, &CellInfo)| {
                 asked.get(id).is_none_or(|(addresses, _)| *addresses != cell.addresses)
@@ -246,13 +248,17 @@ fn catch_up(
         draft.map.cells[usize::from(own)].version = first_version_of(generation);
         draft.describe_own_cell();
     }
-    reports.iter().for_each(|it| merge_cells(&mut draft.map, &it.map));
+    for report in reports {
+        merge_cells(&mut draft.map, &report.map);
+    }
     check_serving(&draft.map)?;
     if is_restored && planted_bugs::RESUME_WITH_OLD_MAP.is_planted() {
         draft.map.shards.iter_mut().filter(|it| it.cell == own).for_each(|it| it.version += 100);
     }
     // The backup of another restored cell also knows of moves.
-    reports.iter().for_each(|it| draft.merge_owners(&it.map));
+    for report in reports {
+        draft.merge_owners(&report.map);
+    }
     for report in reports {
         // A cell that serves has moves of its own, which the lost cluster has not begun.
         let is_orphaned = report.map.arrival.as_ref().is_some_and(|it| {

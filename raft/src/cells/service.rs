@@ -334,7 +334,7 @@ fn check_name(name: &str) -> Result<(), CellError> {
         && name.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.".contains(&it));
     let rule = format!("must be 1 to {NAME_BYTES_MAX} letters, digits, `-`, `_` or `.`");
     let shown = name.escape_debug().to_string();
-    is_name.then_some(()).ok_or_else(|| Refused(format!("invalid name `{shown:.80}`: {rule}")))
+    if is_name { Ok(()) } else { Err(Refused(format!("invalid name `{shown:.80}`: {rule}"))) }
 }
 
 struct FinishedRecovery {
@@ -346,7 +346,7 @@ struct FinishedRecovery {
 
 /// Runs `resume` and `remove` one at a time, because they would undo each other's steps.
 #[derive(Default)]
-pub(super) struct RecoveryLock {
+struct RecoveryLock {
     arrivals: AtomicU64,
     /// The lock is held for a whole recovery.
     last: Mutex<Option<FinishedRecovery>>,
@@ -357,7 +357,7 @@ impl RecoveryLock {
     ///
     /// A recovery goes on after its caller's timeout. A retry that has waited for it gets its
     /// result, because a second run would find no lost shard to report.
-    pub(super) async fn run(
+    async fn run(
         &self,
         change: &CellChange,
         recovery: BoxFuture<'_, Result<Vec<u32>, CellError>>,

@@ -64,9 +64,10 @@ impl DiskReport {
             is_old: reader.bool("old disk flag")?,
             runs: NodeRuns::read(&mut reader)?,
             position: reader.u64()?,
-            receiver_mark: match reader.bool("presence of a mark")? {
-                true => Some(DiskMark::read(&mut reader)?),
-                false => None,
+            receiver_mark: if reader.bool("presence of a mark")? {
+                Some(DiskMark::read(&mut reader)?)
+            } else {
+                None
             },
             acknowledged: reader.list(4 + 8 + 8, |it| {
                 Ok(AcknowledgedEntry { group: it.u32()?, term: it.u64()?, index: it.u64()? })

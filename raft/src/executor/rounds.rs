@@ -312,7 +312,9 @@ impl Rounds {
     }
 
     pub(super) fn run_after_sealed(&mut self, certainty: CommitCertainty) {
-        self.after_sealed.drain(..).for_each(|action| action(certainty));
+        for action in self.after_sealed.drain(..) {
+            action(certainty);
+        }
     }
 
     /// Forgets all that is not committed.

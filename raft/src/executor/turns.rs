@@ -333,7 +333,9 @@ impl Executor {
     fn begin_commit(&mut self, commit: PendingCommit) {
         self.commit = Some((commit, Instant::now()));
         self.is_paused = false;
-        self.held.iter_mut().chain(&mut self.waiting).for_each(|request| request.note_seal());
+        for request in self.held.iter_mut().chain(&mut self.waiting) {
+            request.note_seal();
+        }
     }
 
     fn poll_commit(&mut self, task: &mut Context<'_>) {
@@ -357,7 +359,9 @@ impl Executor {
 
     fn finish_round(&mut self, version: u64, commit_time: Option<Duration>) {
         self.rounds.finish_sealed(version);
-        self.held.iter_mut().chain(&mut self.waiting).for_each(|request| request.note_commit());
+        for request in self.held.iter_mut().chain(&mut self.waiting) {
+            request.note_commit();
+        }
         self.commit_time = commit_time;
     }
 

@@ -186,7 +186,7 @@ impl Group {
         self.barrier(Consistency::Linearizable).await.map_err(|_| MembershipError::NoQuorum)?;
         let members = self.read_members().await?;
         let is_settled = members.is_committed && !members.is_joint;
-        is_settled.then_some(members).ok_or(MembershipError::InProgress)
+        if is_settled { Ok(members) } else { Err(MembershipError::InProgress) }
     }
 
     /// How far a member's replica has caught up. `None` if this replica does not lead, or the node
@@ -288,16 +288,10 @@ impl Group {
             if has_left {
                 return Err(MembershipError::NotLeader { leader: None });
             }
-            let Some(change) = plan(&members) else {
-                return if members.is_committed {
-                    Ok(())
-                } else {
-                    Err(MembershipError::InProgress)
-                };
-            };
             if !members.is_committed {
                 return Err(MembershipError::InProgress);
             }
+            let Some(change) = plan(&members) else { return Ok(()) };
             self.wait_for_entry_of_term(members.term).await?;
             let committed_leader_id = CommittedLeaderId::new(members.term);
             let in_this_term = [Precondition::CommittedLeaderId { committed_leader_id }];
@@ -320,7 +314,7 @@ impl Group {
         let decided = self.raft().wait_until("entry of the term", MEMBERSHIP_WAIT_MAX, &is_decided);
         decided.await.map_err(|_| MembershipError::NoQuorum)?;
         let has_entry = self.shard().applied().is_some_and(|at| at.term >= term);
-        has_entry.then_some(()).ok_or_else(|| MembershipError::NotLeader { leader: self.leader() })
+        if has_entry { Ok(()) } else { Err(MembershipError::NotLeader { leader: self.leader() }) }
     }
 
     async fn read_members(&self) -> Result<LatestMembership, MembershipError> {

@@ -89,7 +89,8 @@ impl CopyInstaller {
     }
 
     pub(super) fn check_room(&self, bytes: u64) -> Result<(), ShardCopyError> {
-        self.local.log().space().has_room_for(bytes).then_some(()).ok_or(ShardCopyError::DiskFull)
+        let has_room = self.local.log().space().has_room_for(bytes);
+        if has_room { Ok(()) } else { Err(ShardCopyError::DiskFull) }
     }
 
     /// Loads a snapshot of the predecessor as the copy `id`. Returns `None` unless the copy

@@ -157,7 +157,9 @@ async fn trim(group: &Group, id: u64) -> Option<()> {
     for _ in 0..TRIM_STEPS_PER_ROUND {
         group.shard().hand_over().filter(|it| it.id == id)?;
         let (command, pieces) = group.shard().plan_trim(id);
-        group.propose_pieces(vec![Command::HandOver(command)], pieces).await.then_some(())?;
+        if !group.propose_pieces(vec![Command::HandOver(command)], pieces).await {
+            return None;
+        }
     }
     Some(())
 }

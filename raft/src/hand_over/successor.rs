@@ -144,7 +144,7 @@ impl ShardCopier {
         self.installer.check_room(file.size())?;
         let is_still_due = || {
             source.hand_over() == hand_over
-                && self.find_shard_to_copy().is_some_and(|it| it.1 == id)
+                && self.find_shard_to_copy().is_some_and(|(_, successor)| successor == id)
         };
         self.installer.import(id, file, &is_still_due).await
     }

@@ -32,7 +32,7 @@ use crate::{
 
 /// How long a sync may take before the peers are told that the disk is slow.
 const DISK_SLOW_AFTER: Duration = Duration::from_secs(1);
-/// How long they are told so afterwards. The alarm of a stall outlasts the stall by as much.
+/// How long the peers are still told so afterwards. The alarm of a stall outlasts it by as much.
 const DISK_SLOW_MEMORY: Duration = Duration::from_secs(5);
 /// A link is cut if a peer that is up stays silent for this much longer.
 const LINK_CUT_AFTER: Duration = Duration::from_millis(1_500);
@@ -201,7 +201,9 @@ impl HealthMonitor {
             });
             self.found_at.insert(sickness, found_at);
         }
-        before.keys().for_each(|sickness| tracing::info!(%sickness, "sickness has ended"));
+        for sickness in before.keys() {
+            tracing::info!(%sickness, "sickness has ended");
+        }
         let describe = |(sickness, at): (&Sickness, &Duration)| HealthFinding {
             sickness: sickness.clone(),
             duration: self.now - *at,
@@ -244,7 +246,7 @@ fn judge_replica(group: &Group, view: &HealthView, disk: DiskState) -> Option<Si
 
 /// Watches whether the log's writes advance. All times are those of the monitor's ticks.
 #[derive(Default)]
-pub(super) struct DiskWatch {
+struct DiskWatch {
     syncs: u64,
     /// When the log was last seen idle, or had finished a sync.
     advanced_at: Duration,
@@ -253,7 +255,7 @@ pub(super) struct DiskWatch {
 }
 
 impl DiskWatch {
-    pub(super) fn observe(&mut self, progress: WriteProgress, now: Duration) {
+    fn observe(&mut self, progress: WriteProgress, now: Duration) {
         let has_synced = std::mem::replace(&mut self.syncs, progress.syncs) != progress.syncs;
         if has_synced || !progress.is_busy || planted_bugs::STALL_GOES_UNSEEN.is_planted() {
             self.advanced_at = now;
@@ -266,18 +268,18 @@ impl DiskWatch {
         }
     }
 
-    pub(super) fn is_stalled(&self, now: Duration) -> bool {
+    fn is_stalled(&self, now: Duration) -> bool {
         now - self.advanced_at >= DISK_STALLED_AFTER
     }
 
     /// Stays true between the syncs of a disk that stalls in each, so that its alarm does not flap.
-    pub(super) fn has_stalled_recently(&self, now: Duration) -> bool {
+    fn has_stalled_recently(&self, now: Duration) -> bool {
         self.stalled_at.is_some_and(|at| now - at < DISK_SLOW_MEMORY)
     }
 
     /// Whether a sync has recently taken long. Peers learn this before their own disks count as
     /// stalled, so none steps back for a disk that is as slow as its own.
-    pub(super) fn is_slow(&self, now: Duration) -> bool {
+    fn is_slow(&self, now: Duration) -> bool {
         self.slow_at.is_some_and(|at| now - at < DISK_SLOW_MEMORY)
     }
 }

@@ -55,7 +55,9 @@ impl HealthReport {
         out.put_u32_le(self.cut_links);
         for nodes in [&self.heard, &self.silent] {
             put_count(&mut out, nodes.len());
-            nodes.iter().for_each(|node| out.put_u64_le(*node));
+            for node in nodes {
+                out.put_u64_le(*node);
+            }
         }
         put_count(&mut out, self.replicas.len());
         for (group, replica) in &self.replicas {
@@ -116,12 +118,13 @@ impl ReplicaReport {
             is_frozen: reader.bool("frozen replica flag")?,
             is_behind: reader.bool("lag flag")?,
             last_index: reader.u64()?,
-            digest: match reader.bool("presence of a hash")? {
-                true => Some(StateDigest {
+            digest: if reader.bool("presence of a hash")? {
+                Some(StateDigest {
                     index: reader.u64()?,
                     hash: u128::from_le_bytes(reader.array()?),
-                }),
-                false => None,
+                })
+            } else {
+                None
             },
         })
     }

@@ -137,9 +137,8 @@ impl HealthView {
 
     /// Whether so many voters have a full disk that the others are no majority.
     pub(super) fn lacks_room(&self, voters: &[NodeId]) -> bool {
-        let find = |voter: &NodeId| match *voter == self.node_id {
-            true => Some(&self.own),
-            false => self.find_report(*voter),
+        let find = |voter: &NodeId| {
+            if *voter == self.node_id { Some(&self.own) } else { self.find_report(*voter) }
         };
         let reports = || voters.iter().filter_map(find);
         let with_room = reports().filter(|report| !report.lacks_room).count();
@@ -153,9 +152,12 @@ impl HealthView {
         own: StateDigest,
         voters: &[NodeId],
     ) -> HashVerdict {
-        let find = |voter: &NodeId| match *voter == self.node_id {
-            true => Some(own),
-            false => self.find_replica(*voter, group)?.1.digest.filter(|it| it.index == own.index),
+        let find = |voter: &NodeId| {
+            if *voter == self.node_id {
+                Some(own)
+            } else {
+                self.find_replica(*voter, group)?.1.digest.filter(|it| it.index == own.index)
+            }
         };
         let digests: Vec<_> = voters.iter().filter_map(find).collect();
         let count = |digest: &StateDigest| digests.iter().filter(|it| *it == digest).count();

@@ -185,6 +185,8 @@ impl GroupOpener {
     /// Lets the groups that were opened with the node become candidates, and all later ones.
     pub(crate) fn allow_elections(&self, groups: &GroupTable) {
         self.allows_elections.store(true, Ordering::Release);
-        groups.all().iter().for_each(|group| group.allow_elections());
+        for group in groups.all().iter() {
+            group.allow_elections();
+        }
     }
 }

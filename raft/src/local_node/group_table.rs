@@ -123,7 +123,10 @@ impl GroupTable {
         let mut by_shard: Vec<Option<Arc<Group>>> = Vec::new();
         self.read_meta(|meta| {
             let is_waiting = self.is_waiting_for_cells(meta);
-            for (shard, id) in meta.shard_groups().filter(|it| !is_waiting && meta.serves(it.0)) {
+            for (shard, id) in meta.shard_groups() {
+                if is_waiting || !meta.serves(shard) {
+                    continue;
+                }
                 by_shard.resize(shard as usize, None);
                 let mut replica = groups.by_id.get(&id).cloned();
                 if replica.is_none() && meta.is_pending_successor(id) {

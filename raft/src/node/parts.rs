@@ -14,8 +14,9 @@ use switchboard_engine::owner::{DirectoryKind, open_node_log};
 use switchboard_engine::{CompactionSchedule, META_GROUP, hold_data_dir};
 use tokio::sync::{Notify, watch};
 
-use crate::background::checkpointer::{CheckpointPolicy, Checkpointer};
-use crate::background::checkpointer::{Compactor, mark_newest_segment};
+use crate::background::checkpointer::{
+    CheckpointPolicy, Checkpointer, Compactor, mark_newest_segment,
+};
 use crate::background::disk_reports::DiskReports;
 use crate::background::failure_watch::find_unreadable_format;
 use crate::background::{
@@ -26,8 +27,7 @@ use crate::disk_history::DiskHistory;
 use crate::error::{NodeFailure, NodeOpenError};
 use crate::hand_over::{CopyInstaller, CopySource, HandOverMonitor, ShardCopier, StepProposer};
 use crate::health::{HealthBoard, HealthMonitor};
-use crate::local_node::NodeOptions;
-use crate::local_node::{GroupOpener, GroupTable, ImportMark, LocalNode};
+use crate::local_node::{GroupOpener, GroupTable, ImportMark, LocalNode, NodeOptions};
 use crate::openraft::snapshot::SnapshotDir;
 use crate::replicas::bootstrap::Bootstrap;
 use crate::replicas::disk_replacement::DiskReplacement;
@@ -180,12 +180,16 @@ impl NodeParts {
         Box::pin(async move {
             let _hurry = self.local.log().budget().hurry();
             // The log has all that a cancelled checkpoint would have had.
-            self.groups.all().iter().for_each(|group| group.shard().cancel_checkpoints());
+            for group in self.groups.all().iter() {
+                group.shard().cancel_checkpoints();
+            }
             self.tasks.stop().await;
             let groups = self.groups.all();
             tasks::join_all(groups.iter().map(|group| group.shutdown())).await;
             // A task may have added a group since the first call.
-            groups.iter().for_each(|group| group.shard().cancel_checkpoints());
+            for group in groups.iter() {
+                group.shard().cancel_checkpoints();
+            }
             self.opener.snapshots().wait_for_streams().await;
             let log = self.local.log().clone();
             let groups = self.groups.clone();

@@ -79,11 +79,15 @@ pub(crate) fn encode_membership(membership: &RaftMembership) -> Bytes {
     out.put_u8(configs.len() as u8);
     for voters in configs {
         out.put_u16_le(voters.len() as u16);
-        voters.iter().for_each(|id| out.put_u64_le(*id));
+        for id in voters {
+            out.put_u64_le(*id);
+        }
     }
     let nodes: Vec<NodeId> = membership.nodes().map(|(id, ())| *id).collect();
     out.put_u16_le(nodes.len() as u16);
-    nodes.iter().for_each(|id| out.put_u64_le(*id));
+    for id in &nodes {
+        out.put_u64_le(*id);
+    }
     out.freeze()
 }
 

@@ -10,8 +10,7 @@ use tokio::sync::{Mutex, oneshot, watch};
 
 use super::GroupRaft;
 use super::types::{EntryData, EntryResponder, TypeConfig};
-use crate::entry_sink::CutOffSignal;
-use crate::entry_sink::{CommitFuture, EntryOutcome, EntrySink, OutcomeCallback};
+use crate::entry_sink::{CommitFuture, CutOffSignal, EntryOutcome, EntrySink, OutcomeCallback};
 
 /// Writes entries to one group.
 pub(crate) struct RaftEntrySink {

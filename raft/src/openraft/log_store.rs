@@ -76,7 +76,7 @@ impl LogStore {
         Ok(Self { log, group, vote, election_pause: Arc::default(), loop_writer: None, in_use })
     }
 
-    /// The pause that this store's writes of votes begin.
+    /// The pause of elections that begins with each write of a vote.
     pub(crate) fn election_pause(&self) -> Arc<ElectionPause> {
         self.election_pause.clone()
     }
@@ -372,7 +372,7 @@ fn invalid_data_error(error: impl std::error::Error + Send + Sync + 'static) -> 
 ///
 /// The write waits for the end of the loop's turn. By then, a leader has sent the entry to its
 /// followers, and the other groups of the loop have added their entries to the same write.
-pub(crate) struct LoopWriter {
+struct LoopWriter {
     /// Until this time, the log's own thread writes. The lock is held for one access.
     busy_until: Mutex<Instant>,
     overlap: Arc<Overlap>,
@@ -380,11 +380,11 @@ pub(crate) struct LoopWriter {
 }
 
 impl LoopWriter {
-    pub(crate) fn new(overlap: Arc<Overlap>, in_use: TaskTrackerToken) -> Self {
+    fn new(overlap: Arc<Overlap>, in_use: TaskTrackerToken) -> Self {
         Self { busy_until: Mutex::new(Instant::now()), overlap, _in_use: in_use }
     }
 
-    pub(crate) fn append(self: &Arc<Self>, log: &Log, records: Vec<Record>, done: AppendCallback) {
+    fn append(self: &Arc<Self>, log: &Log, records: Vec<Record>, done: AppendCallback) {
         let appended_at = Instant::now();
         if self.overlap.is_active() || appended_at < *self.busy_until.lock() {
             return log.append(records, done);

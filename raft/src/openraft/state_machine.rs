@@ -104,7 +104,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let mut is_first = true;
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
-            if std::mem::take(&mut is_first) {
+            if is_first {
+                is_first = false;
                 self.yield_to_next_entry(responder.is_some()).await;
             }
             let log_id = to_engine(&entry.log_id());
@@ -168,7 +169,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let mut snapshot = self.new_snapshot_builder(false).current_checkpoint()?;
         // openraft replicates from the entry after this one. With the checkpoint's entry, it would send
         // all the log since then, although the export has it.
-        if let Some((snapshot, catch_ups)) = snapshot.as_mut().zip(self.catch_ups.get()) {
+        if let Some(snapshot) = &mut snapshot
+            && let Some(catch_ups) = self.catch_ups.get()
+        {
             let included = catch_ups.find_included_entry(self.shard.applied()).map(to_raft);
             snapshot.meta.last_log_id = snapshot.meta.last_log_id.max(included);
         }

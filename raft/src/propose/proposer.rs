@@ -38,9 +38,9 @@ use crate::{
     time::log_time::LogTime,
 };
 
-/// A load is divided only while commits are quicker than this. Otherwise a link takes most of their time.
+/// A load is divided only while commits are quicker than this. Slower ones mostly wait for a link.
 const OVERLAP_COMMIT_MAX: Duration = Duration::from_millis(20);
-/// To count as a stall, the wait must also be this many times as long as the last commit took.
+/// To count as a stall, a wait must be this many times as long as the last commit took.
 /// This keeps a group that is always slow from counting as stalled.
 const COMMIT_STALL_FACTOR: u32 = 4;
 
@@ -67,6 +67,7 @@ pub struct ProposerStats {
 pub(crate) struct Proposer {
     /// The lock is held only to add one proposal, or to take or fail all of them.
     queue: Mutex<ProposalQueue>,
+    /// Wakes the writer when the next entry becomes due earlier.
     wake: Notify,
     closed: Notify,
     bounds: QueueBounds,
@@ -78,9 +79,9 @@ pub(crate) struct Proposer {
     counters: Arc<ProposerCounters>,
 }
 
-/// Why the proposer has no commit for an entry. The entry's callers have their error.
+/// Why an entry was not committed. The callers in that entry have already received their error.
 pub(super) enum EntryFailure {
-    /// The entry has ended. The proposals behind it get this error.
+    /// The entry was refused or discarded. The proposals behind it get this error.
     Ended(ProposeError),
     /// The entry may still be committed.
     Pending(CommitFuture),
@@ -120,8 +121,8 @@ impl Proposer {
         }
     }
 
-    /// Queues commands, all or none of them, and returns at once. They wait up to `wait_max` for a
-    /// proposal that cannot wait.
+    /// Queues commands, all or none of them, and returns at once. The commands wait up to `wait_max`
+    /// to share the entry of a later proposal.
     pub(crate) fn propose_within(
         &self,
         commands: Vec<Command>,
@@ -131,9 +132,10 @@ impl Proposer {
             // An entry without commands would cost a sync for nothing.
             return Ok(PendingReplies::ready(Ok(Vec::new())));
         }
-        let check = |(index, command): (usize, &Command)| Some((index, command.check().err()?));
-        if let Some((index, status)) = commands.iter().enumerate().find_map(check) {
-            return Ok(PendingReplies::ready(Err(ProposeError::Refused { index, status })));
+        for (index, command) in commands.iter().enumerate() {
+            if let Err(status) = command.check() {
+                return Ok(PendingReplies::ready(Err(ProposeError::Refused { index, status })));
+            }
         }
         let added = QueueUsage::of(&commands);
         let mut queue = self.queue.lock();
@@ -165,7 +167,7 @@ impl Proposer {
         self.closed.notify_one();
     }
 
-    /// Ends the wait of the queued proposals that may wait for a later one.
+    /// Makes all queued proposals due now, also those that may wait for a later one.
     pub(crate) fn hurry(&self) {
         self.queue.lock().make_due();
         self.wake.notify_one();
@@ -272,8 +274,7 @@ impl Proposer {
         let deadline = Instant::now() + limits::LEASE_WAIT_MAX;
         let time = &self.log_time;
         while !time.is_settled() && (!time.can_stamp() || sink.has_unapplied_entries()) {
-            if Instant::now() >= deadline || sink.cut_off().is_set() || self.queue.lock().is_closed
-            {
+            if Instant::now() >= deadline || sink.cut_off().is_set() || self.is_closed() {
                 return false;
             }
             tokio::time::sleep(limits::LEASE_RETRY_PAUSE).await;
@@ -292,7 +293,8 @@ impl Proposer {
     ) -> Result<(), EntryFailure> {
         let started = Instant::now();
         *self.submitted_at.lock() = Some(started);
-        // The first outcome takes the parts: that of `apply`, or a failure seen here.
+        // Both `apply` and this function may report an outcome. The first report takes the parts, so
+        // each caller gets only one.
         let parts = Arc::new(Mutex::new(entry.parts));
         let counters = self.counters.clone();
         let commands = entry.commands;
@@ -376,20 +378,20 @@ impl Proposer {
 /// A full entry needs most of a second on a link of 10 Mbit/s, and the entries of all groups share
 /// the link. Smaller entries are committed sooner. This matters because callers wait for the
 /// commit, and because entries on the link delay the heartbeats of other groups.
-pub(super) struct EntrySizeLimit(AtomicUsize);
+struct EntrySizeLimit(AtomicUsize);
 
 impl EntrySizeLimit {
-    pub(super) fn new() -> Self {
+    fn new() -> Self {
         Self(AtomicUsize::new(ENTRY_BYTES_MAX))
     }
 
-    pub(super) fn bytes_max(&self) -> usize {
+    fn bytes_max(&self) -> usize {
         self.0.load(Ordering::Relaxed)
     }
 
     /// Halves the size after a slow commit. Doubles it after a commit that took less than a third
     /// of [`SLOW_COMMIT`].
-    pub(super) fn adapt(&self, commit_duration: Duration) {
+    fn adapt(&self, commit_duration: Duration) {
         let bytes = self.bytes_max();
         let adapted = if commit_duration > SLOW_COMMIT {
             bytes / 2

@@ -14,7 +14,7 @@ use crate::error::ProposeError;
 use crate::executor::ProposalGuard;
 use crate::limits::{COMMAND_OVERHEAD_BYTES, DEFERRED_COMMANDS_MAX};
 
-/// Ordered from the earliest to the latest.
+/// When the next entry has to leave. The variants are ordered from the earliest to the latest.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum EntryDue {
     Now,
@@ -47,7 +47,7 @@ impl ProposalQueue {
         if self.is_closed { EntryDue::Now } else { self.due }
     }
 
-    /// Ends the wait of the proposals that may wait.
+    /// Makes all queued proposals due now.
     pub(super) fn make_due(&mut self) {
         if !self.proposals.is_empty() {
             self.due = EntryDue::Now;
@@ -228,7 +228,8 @@ impl QueuedProposal {
         let mut commands = 0;
         while let Some(command) = self.next_command() {
             let is_full = !builder.is_empty() && builder.bytes() >= bytes_max;
-            match if is_full { Err(PushError::Full) } else { builder.push(&command) } {
+            let pushed = if is_full { Err(PushError::Full) } else { builder.push(&command) };
+            match pushed {
                 Ok(()) => {
                     removed.add_command(&command);
                     commands += 1;
@@ -252,7 +253,7 @@ impl QueuedProposal {
         let is_last = self.next.is_none();
         self.parts_filled += 1;
         let slot = if is_last { self.slot.take() } else { self.slot.share() };
-        let _guard = self.guard.take_if(|_| is_last);
+        let _guard = if is_last { self.guard.take() } else { None };
         let part = ProposalPart { slot, commands, number, is_last, _guard };
         if is_last { FillResult::Complete(part) } else { FillResult::Partial(part) }
     }

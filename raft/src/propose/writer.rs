@@ -69,7 +69,7 @@ impl<S: EntrySink> GroupWriter<S> {
         let mut closed = pin!(proposer.wait_until_closed());
         loop {
             let waits_for_apply = self.executor.as_ref().is_some_and(Executor::waits_for_apply);
-            // The executor may wait for a taken command. Then `take_work` would never return.
+            // If the executor waits until a taken command is applied, `take_work` would never return.
             if self.entries.taken.is_empty() || !waits_for_apply {
                 tokio::select! {
                     biased;
@@ -147,7 +147,9 @@ impl<S: EntrySink> GroupWriter<S> {
         proposer.move_queued_to(taken);
         let commands = taken.range(first..).flat_map(QueuedProposal::commands);
         let guard = self.executor.as_mut().and_then(|executor| executor.note_proposals(commands));
-        if let Some((last, guard)) = taken.back_mut().zip(guard) {
+        if let Some(guard) = guard
+            && let Some(last) = taken.back_mut()
+        {
             last.keep_until_applied(guard);
         }
     }
@@ -174,9 +176,11 @@ impl<S: EntrySink> GroupWriter<S> {
             self.take_round();
             self.entries.fail_all(&NO_LEADER);
             let wait = timeout(limits::FAIL_QUEUED_INTERVAL, &mut committed);
-            if self.entries.proposer.is_closed()
-                || serve_during(&mut self.executor, false, wait).await.is_ok()
-            {
+            if self.entries.proposer.is_closed() {
+                return;
+            }
+            let has_ended = serve_during(&mut self.executor, false, wait).await.is_ok();
+            if has_ended {
                 return;
             }
         }
@@ -263,7 +267,9 @@ impl<S: EntrySink> EntryFiller<S> {
             return now_ms;
         }
         // A lifetime counts from the stamp, and must not end early.
-        self.taken.iter_mut().for_each(|proposal| proposal.extend_lifetimes(lag_ms));
+        for proposal in &mut self.taken {
+            proposal.extend_lifetimes(lag_ms);
+        }
         latest_ms
     }
 

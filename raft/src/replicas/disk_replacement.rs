@@ -133,8 +133,9 @@ impl DiskReplacement {
             return false;
         }
         let own_groups: Vec<_> = self.groups.read_meta(|meta| {
-            let own =
-                meta.shard_groups().filter(|it| meta.placement().may_have_replica(it.0, node));
+            let own = meta
+                .shard_groups()
+                .filter(|(shard, _)| meta.placement().may_have_replica(*shard, node));
             own.map(|(_, group)| group).collect()
         });
         for group in own_groups {

@@ -118,7 +118,9 @@ fn distribute_leaders(replicas: &BTreeMap<GroupId, Vec<NodeId>>) -> BTreeMap<Gro
     for node in replicas.values().flatten() {
         led_groups.entry(*node).or_default();
     }
-    leaders.values().for_each(|node| *led_groups.entry(*node).or_default() += 1);
+    for node in leaders.values() {
+        *led_groups.entry(*node).or_default() += 1;
+    }
     // Each round makes the counts more even, so the loop ends.
     loop {
         let gain = |(group, leader): (&GroupId, &NodeId)| {
@@ -148,8 +150,7 @@ fn compute_desired_leaders(meta: &Group) -> BTreeMap<GroupId, NodeId> {
         state.has_default_shards()
     });
     let mut leaders = distribute_leaders(&replicas);
-    // An only shard has nothing to balance, so it stays on the first node. Release 0.3.0 disagrees, but
-    // is never part of a cluster with the default number.
+    // An only shard has nothing to balance, so it stays on the first node.
     if has_default_shards
         && let Ok([(group, voters)]) = <[_; 1]>::try_from(Vec::from_iter(replicas))
     {

@@ -20,8 +20,7 @@ use super::{
     ClusterIdentity, RestoreError, RestoreOptions, RestoredCluster, ValueCounts, VerifiedGroup,
     VerifyError, choose_start,
 };
-use crate::local_node::ImportMark;
-use crate::local_node::NodeOptions;
+use crate::local_node::{ImportMark, NodeOptions};
 use crate::openraft::snapshot::SnapshotDir;
 
 /// The id of a cluster that is not founded yet.

@@ -223,7 +223,7 @@ impl ClusterClocks {
 
     /// Takes the reading of [`Self::observe_arrival`], if it is for this group.
     pub(crate) fn take_arrival(&self, group: GroupId) -> Option<ClockReading> {
-        self.arrival.lock().take_if(|it| it.0 == group).map(|it| it.1)
+        self.arrival.lock().take_if(|(id, _)| *id == group).map(|(_, reading)| reading)
     }
 
     /// Compares this node's clock with the median, and raises or ends the alarm. Also tracks

@@ -120,7 +120,9 @@ impl LogTime {
     pub(crate) fn convert_expiries(&self, commands: &mut [Command]) {
         let offset_ms = self.unlogged_offset_ms.load(Ordering::Relaxed);
         if offset_ms != 0 {
-            commands.iter_mut().for_each(|command| command.shift_expiry_dates(offset_ms));
+            for command in commands {
+                command.shift_expiry_dates(offset_ms);
+            }
         }
     }
 

@@ -104,7 +104,9 @@ pub async fn report_health(
 fn render_sources() -> String {
     let recorder = PrometheusBuilder::new().build_recorder();
     metrics::with_local_recorder(&recorder, || {
-        SOURCES.lock().iter().filter_map(Weak::upgrade).for_each(|report| report());
+        for report in SOURCES.lock().iter().filter_map(Weak::upgrade) {
+            report();
+        }
     });
     recorder.handle().render()
 }

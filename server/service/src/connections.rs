@@ -29,7 +29,7 @@ pub use self::{
 };
 use crate::{limits::LOG_THROTTLE_INTERVAL, log_lines::LogThrottle};
 
-/// How often a gateway or a chat process updates that alarm.
+/// How often a gateway or a chat process updates the alarm about a full port.
 const CONNECTIONS_ALARM_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a listener has failed to accept a connection.
 const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);

@@ -84,7 +84,9 @@ impl EventLoops {
         let stop = |it: LoopThread| it.stop.send(timeout).ok().map(|()| it.thread);
         let stopping: Vec<_> = self.0.into_iter().filter_map(stop).collect();
         // A panic has been printed already.
-        stopping.into_iter().for_each(|thread| drop(thread.join()));
+        for thread in stopping {
+            drop(thread.join());
+        }
     }
 }
 

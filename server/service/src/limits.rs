@@ -1,4 +1,4 @@
-//! The bounds of event loops, of connections and of the gRPC server.
+//! The bounds of connections and of the gRPC server.
 
 use std::time::Duration;
 
@@ -17,8 +17,9 @@ pub(crate) const GRPC_CONNECTIONS_MAX: usize = 10_000;
 pub(crate) const GRPC_MEMORY_DIVISOR: u64 = 8;
 /// Maximum number of clients of an HTTP port.
 pub(crate) const HTTP_CONNECTIONS_MAX: usize = 2_048;
+/// Beyond its limit, a port takes at least this many connections of each reserved role.
 pub(crate) const ROLE_RESERVE_MIN: usize = 8;
-/// After this time, it is cut.
+/// After this time, a connection to a full port that is not admitted yet is cut.
 pub(crate) const SPARE_SLOT_TIME_MAX: Duration = HANDSHAKE_MAX;
 /// The alarm about a full port lasts this long after the last refusal.
 pub(crate) const CONNECTIONS_ALARM_TIME: Duration = Duration::from_secs(60);

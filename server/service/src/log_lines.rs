@@ -18,9 +18,10 @@ pub fn is_unprintable(character: char) -> bool {
 /// processes, such as names and messages.
 #[must_use]
 pub fn printable(text: &str) -> Cow<'_, str> {
-    match text.contains(is_unprintable) {
-        true => Cow::Owned(text.replace(is_unprintable, "\u{fffd}")),
-        false => Cow::Borrowed(text),
+    if text.contains(is_unprintable) {
+        Cow::Owned(text.replace(is_unprintable, "\u{fffd}"))
+    } else {
+        Cow::Borrowed(text)
     }
 }
 

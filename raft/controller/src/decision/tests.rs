@@ -147,7 +147,9 @@ fn the_weakest_shard_goes_first_and_stalled_moves_delay_no_others() {
 fn a_rebalance_outlasts_a_split_and_a_restart_and_then_ends() {
     let mut view = cluster(&[""; 4], 2, &[1, 2, 3]);
     view.intent.is_rebalancing = true;
-    view.shards.values_mut().for_each(|shard| shard.is_pinned = true);
+    for shard in view.shards.values_mut() {
+        shard.is_pinned = true;
+    }
     let decision = decide(&view);
     assert!(decision.new_moves.is_empty() && decision.intent.is_rebalancing);
     view.silence(4, 59);
@@ -183,7 +185,9 @@ fn a_full_node_gives_up_its_largest_replica_that_fits_and_only_one() {
     for (shard, bytes) in [(0, 10), (1, 40), (2, 48)] {
         view.shard(shard).size.disk = bytes;
     }
-    view.nodes.values_mut().for_each(|node| node.limits.disk = 100);
+    for node in view.nodes.values_mut() {
+        node.limits.disk = 100;
+    }
     view.fill(3);
     // Node 4 would have more room than node 3 with shard 2 as well, but not its headroom.
     assert_eq!(decide(&view).new_moves, [moved(1, 3, 4)]);
@@ -201,7 +205,9 @@ fn a_full_node_gives_up_its_largest_replica_that_fits_and_only_one() {
 fn a_full_node_takes_neither_the_shard_nor_the_room_that_a_silent_one_needs() {
     let mut view = cluster(&[""; 6], 2, &[1, 2, 3]);
     view.shard(1).replicas = vec![1, 2, 4];
-    view.shards.values_mut().for_each(|shard| shard.size.disk = 40);
+    for shard in view.shards.values_mut() {
+        shard.size.disk = 40;
+    }
     for (node, bytes) in [(3, 50), (4, 50), (5, 100), (6, 1)] {
         view.node(node).limits.disk = bytes;
     }

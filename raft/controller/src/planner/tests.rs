@@ -91,7 +91,9 @@ fn a_node_gets_only_the_replicas_for_which_it_has_room() {
     ] {
         let mut view = cluster(&[""; 4], 4, &[1, 2, 3]);
         let size = ResourceBytes { values: 30 * MIB, memory: 30 * MIB, disk: 30 * MIB };
-        view.shards.values_mut().for_each(|shard| shard.size = size);
+        for shard in view.shards.values_mut() {
+            shard.size = size;
+        }
         view.node(4).limits = limits;
         let plan = plan_rebalance(view.clone(), false);
         assert_eq!(plan.rounds.concat().len(), 1);
@@ -116,7 +118,9 @@ fn a_forced_drain_still_prefers_a_node_with_room() {
 fn a_full_node_can_be_replaced_by_an_equal_one_but_not_split() {
     let mut view = cluster(&[""; 4], 1, &[1, 2, 3]);
     let limits = ResourceBytes { values: 100, memory: 150, disk: 0 };
-    view.nodes.values_mut().for_each(|node| node.limits = limits);
+    for node in view.nodes.values_mut() {
+        node.limits = limits;
+    }
     assert!(check_split(&view).is_ok());
     view.shard(0).size = ResourceBytes { values: 100, memory: 100, disk: 100 };
     assert_eq!(drain(&view, 1), Ok(vec![moved(0, 1, 4)]));

@@ -15,8 +15,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::*;
-use crate::entry_sink::CutOffSignal;
-use crate::entry_sink::OutcomeCallback;
+use crate::entry_sink::{CutOffSignal, OutcomeCallback};
 use crate::error::{OverloadReason, Overloaded};
 use crate::propose::queue::{FilledEntry, QueueBounds};
 use crate::propose::replies::PendingReplies;

@@ -294,7 +294,9 @@ impl ClientNews {
         let mut counts = self.count_own(request);
         for answer in ask_nodes(nodes, |node| self.peers.forward(node, request.clone())).await {
             counts.is_too_large |= answer.is_too_large;
-            answer.counts.iter().for_each(|count| counts.add(&count.name, count.subscribers));
+            for count in &answer.counts {
+                counts.add(&count.name, count.subscribers);
+            }
         }
         counts
     }

@@ -360,7 +360,9 @@ impl<'a, C: LeaderCall> HeldCall<'a, C> {
         let mut answer = pin!(self.wait_for_answer(leader, &shards, items, waited));
         // The first poll queues the items. Only then may later calls follow.
         let first_poll = poll!(answer.as_mut());
-        parts.iter_mut().flat_map(|part| &mut part.ticket).for_each(OrderTicket::mark_sent);
+        for ticket in parts.iter_mut().flat_map(|part| &mut part.ticket) {
+            ticket.mark_sent();
+        }
         let answer = match first_poll {
             Poll::Ready(answer) => answer,
             Poll::Pending => answer.await,
@@ -427,7 +429,7 @@ impl<'a, C: LeaderCall> HeldCall<'a, C> {
     }
 }
 
-/// A leader knows a held call by a time of waiting that is not 0.
+/// A held call reports at least this wait, because a leader takes 0 for a call that was not held.
 const WAITED_MIN: Duration = Duration::from_millis(1);
 
 impl ShardPart<'_> {

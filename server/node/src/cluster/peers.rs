@@ -300,7 +300,7 @@ impl PeerNodes {
         Box::pin(async move {
             match pending.ok_or(TransportError::Unreachable(to))?.await {
                 Some(peer_answer::Answer::Raft(report)) => Ok(Some(report)),
-                // An older release does not know the call.
+                // The peer has no report to give.
                 Some(_) => Ok(None),
                 None => Err(TransportError::Broken(to)),
             }

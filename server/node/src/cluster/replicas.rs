@@ -20,7 +20,7 @@ use self::activity::ActivityHistory;
 use super::peers::{PeerNodes, claims::OwnCluster};
 use crate::{errors, limits};
 
-/// It is at least this many election timeouts.
+/// A group may be without a leader for at least this many election timeouts.
 const LEADERLESS_ELECTION_TIMEOUTS: u32 = 4;
 
 /// The replicas on this node: of the meta group, and of some or all shards.
@@ -354,9 +354,12 @@ impl Replicas {
         (0..).zip(&map.shards).find_map(|(shard, owner): (u32, _)| {
             let cell = map.cell(owner.cell);
             let is_own = owner.cell == map.own;
-            let command = match cell.is_removed {
-                true => "remove",
-                false => (is_own && owner.group.is_none()).then_some("resume")?,
+            let command = if cell.is_removed {
+                "remove"
+            } else if is_own && owner.group.is_none() {
+                "resume"
+            } else {
+                return None;
             };
             Some(format!(
                 "no cell has shard {shard}: when all cells answer, repeat `switchboard cell \
@@ -374,10 +377,14 @@ impl Replicas {
 
     /// Fails if the shard does not exist or belongs to another cell.
     pub fn check_own_shard(&self, shard: u32) -> Result<(), Status> {
-        self.read_meta(|meta| match shard < meta.shards() {
-            true if meta.serves(shard) => Ok(()),
-            true => Err(errors::shard_of_other_cell(shard)),
-            false => Err(errors::unknown_shard(shard)),
+        self.read_meta(|meta| {
+            if shard >= meta.shards() {
+                Err(errors::unknown_shard(shard))
+            } else if meta.serves(shard) {
+                Ok(())
+            } else {
+                Err(errors::shard_of_other_cell(shard))
+            }
         })
     }
 

@@ -23,7 +23,7 @@ use crate::{
     limits::{CLUSTER_STREAMS_MAX, OPERATOR_STREAMS_MAX, WATCH_MEMORY_DIVISOR},
 };
 
-/// The changes of values that wait for their watchers may take this part of it.
+/// The changes of values that wait for their watchers may take this part of the node's memory.
 const UNREAD_CHANGES_DIVISOR: u64 = 8;
 /// The node's memory for these limits, if the system does not tell it.
 const ASSUMED_MEMORY_BYTES: u64 = 4 << 30;

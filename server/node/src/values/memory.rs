@@ -16,7 +16,7 @@ use crate::cluster::{
     replicas::Replicas,
 };
 
-/// So does a write that was refused for lack of memory, for this time.
+/// A write that was refused for lack of memory raises an alarm for this time.
 const VALUE_MEMORY_ALARM_TIME: Duration = Duration::from_secs(60);
 
 impl MemoryAllowance {

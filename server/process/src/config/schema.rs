@@ -141,6 +141,6 @@ pub(super) fn find_nearest<'a>(key: &str, candidates: &'a [String]) -> Option<&'
         .iter()
         .map(|candidate| (similarity(candidate), candidate.as_str()))
         .filter(|(similarity, _)| *similarity >= SIMILARITY_MIN)
-        .max_by(|a, b| a.0.total_cmp(&b.0))
+        .max_by(|(one, _), (other, _)| one.total_cmp(other))
         .map(|(_, candidate)| candidate)
 }

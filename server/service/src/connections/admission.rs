@@ -16,7 +16,7 @@ use tonic_types::{ErrorDetails, StatusExt as _};
 use super::counts::{ConnectionSlot, PortCounts, PortRule, count_spare_slots};
 use crate::{CertificateRole, limits::SPARE_SLOT_TIME_MAX};
 
-/// After this time, such a connection gives way to a newer one.
+/// After this time, a connection in a spare slot gives way to a newer one.
 const SPARE_SLOT_TIME_MIN: Duration = Duration::from_millis(100);
 /// How often a new connection looks for a free spare slot.
 const SPARE_SLOT_CHECK_INTERVAL: Duration = Duration::from_millis(2);

@@ -24,7 +24,7 @@ const PORT_FILES_DIVISOR: usize = 8;
 /// A process keeps its open files divided by this number from its clients. It needs them for its
 /// data, its own connections, and the slots below.
 const OWN_FILES_DIVISOR: usize = 16;
-/// It keeps at least so many, or a quarter if that is less.
+/// The process keeps at least so many files, or a quarter if that is less.
 const OWN_FILES_MIN: usize = 256;
 /// Beyond its limit, a port takes the limit divided by this number of gateways, and as many of chat
 /// processes and of operators.

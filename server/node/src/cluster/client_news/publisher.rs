@@ -165,7 +165,8 @@ impl ClientNews {
     ) -> TellBatchResponse {
         if batch.items.is_empty() {
             let members = self.wait_for_queues_of(self.list_other_members());
-            return join(self.answer_batch_here(batch), members).await.0;
+            let (answer, ()) = join(self.answer_batch_here(batch), members).await;
+            return answer;
         }
         let mut answer = self.answer_batch_here(batch).await;
         let deadline = Instant::now() + CLIENT_NEWS_TIMEOUT;
