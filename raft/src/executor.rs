@@ -20,7 +20,6 @@ mod turns;
 use std::{sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
-use clock::StepTime;
 use futures::future::BoxFuture;
 use openraft::{ServerState, async_runtime::WatchReceiver as _};
 use switchboard_engine::{

@@ -99,8 +99,7 @@ pub use local_node::NodeOptions;
 pub use node::Node;
 pub use propose::proposer::ProposerStats;
 pub use propose::replies::PendingReplies;
-pub use read::Consistency;
-pub use read::Staleness;
+pub use read::{Consistency, Staleness};
 #[doc(hidden)]
 pub use restore::{
     BackupContents, ClusterLayout, GroupSize, RestoredNode, check_empty, restore_cluster,

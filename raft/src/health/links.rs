@@ -180,7 +180,7 @@ impl PeerOutages {
 mod tests {
     use std::sync::Arc;
 
-    use super::{super::report::HealthReport, *};
+    use super::*;
     use crate::limits::{ELECTION_TIMEOUT, PEER_SILENCE_MAX};
 
     #[test]

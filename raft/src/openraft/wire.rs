@@ -291,9 +291,6 @@ mod tests {
     use super::*;
     use crate::openraft::{convert::to_raft, types::RaftVote};
 
-    use super::*;
-    use crate::openraft::convert::to_raft;
-
     fn all_requests() -> Vec<PeerRequest> {
         let vote = RaftVote::new_committed(7, 3);
         let log_id = |index| to_raft(LogId { term: 7, index });
@@ -357,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn version_1_is_unchanged() {
+    fn version_1_of_requests_is_unchanged() {
         let vote = [1, 7, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 1];
         let append = [&[1], &vote[..], &[0, 0, 0, 0, 0, 0]].concat();
         let request = PeerRequest::decode(append.clone().into()).unwrap();
@@ -417,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn version_1_is_unchanged() {
+    fn version_1_of_responses_is_unchanged() {
         for (response, golden) in [
             (PeerResponse::Append(AppendResponse::Success), &[1, 1][..]),
             (PeerResponse::Append(AppendResponse::Conflict), &[1, 3]),

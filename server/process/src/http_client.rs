@@ -30,7 +30,7 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
 };
 use percent_encoding::percent_decode_str;
-use proxies::{Proxies, is_tunneled};
+use proxies::is_tunneled;
 use tokio::{net::TcpStream, time::timeout};
 use tonic::codegen::Service;
 use tracing::debug;
@@ -372,7 +372,6 @@ impl Write for ProxyStream {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http_client::tls_config;
 
     #[tokio::test]
     async fn a_connection_takes_a_head_and_a_body_in_one_write() {

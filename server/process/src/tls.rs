@@ -13,11 +13,7 @@ mod identity;
 use std::{path::PathBuf, sync::Arc};
 
 use serde::{Deserialize, Serialize};
-use switchboard_service::{
-    CertificateDates, CredentialsError, explain_nearest_expiry, limits::EXPIRY_CHECK_INTERVAL,
-    unix_seconds,
-};
-use switchboard_transport::Credentials;
+use switchboard_service::{explain_nearest_expiry, limits::EXPIRY_CHECK_INTERVAL, unix_seconds};
 
 use crate::config::Faults;
 

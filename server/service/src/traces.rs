@@ -305,8 +305,6 @@ impl SpanSink {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-
     use prost::Message as _;
     use switchboard_api::{device::v1::Receipt, own_copy};
 

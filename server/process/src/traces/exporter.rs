@@ -136,7 +136,7 @@ impl SpanCollector {
 
     /// Sends spans, and repeats the request after temporary failures. Returns how many were lost.
     fn export(&self, spans: &[EndedSpan]) -> usize {
-        let body = Bytes::from(otlp::encode_request(spans, &self.instance).to_string());
+        let body = Bytes::from(encode_request(spans, &self.instance).to_string());
         let mut backoff = Backoff::new(EXPORT_DELAY, EXPORT_RETRY_MAX);
         let mut attempts = 1;
         loop {
@@ -171,7 +171,7 @@ impl SpanCollector {
         })?;
         let status = response.status();
         if status.is_success() {
-            return Ok(response.body().as_deref().map_or(0, otlp::rejected_spans));
+            return Ok(response.body().as_deref().map_or(0, rejected_spans));
         }
         let retry_after = response.headers().get(header::RETRY_AFTER);
         let seconds = retry_after.and_then(|value| value.to_str().ok()?.parse().ok());
