@@ -1,7 +1,7 @@
 //! Reads of a replica: how fresh they are, and how a caller requests a fresher read.
 //!
-//! A read on the leader first waits at a [`ReadBarrier`]. A read on a follower sees the state that the
-//! follower has applied, and [`Staleness`] says how old this state may be.
+//! A read on the leader first waits at a [`ReadBarrier`]. A read on a follower sees the state that
+//! the follower has applied, and [`Staleness`] says how old this state may be.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Takes checkpoints, so that the log can be purged.
+//! Takes checkpoints, so that the log can be purged. Compactions run between them.
 //!
 //! ```text
 //!  choose a group ─▶ Shard::checkpoint ─▶ openraft notes a snapshot ─▶ openraft purges ─▶ LogStore

@@ -1,4 +1,5 @@
-//! Whom this node reaches. All times are those of the monitor's ticks.
+//! Whom this node reaches, and for how long a peer has been out. All times are those of the
+//! monitor's ticks.
 //!
 //! A link is *cut* if it fails in either direction although the peer is up. The peer is up if it
 //! answers this node, or a third one.

@@ -1,10 +1,10 @@
-//! Creates a cluster: on one node, or on [several nodes](cluster).
+//! Creates a cluster: on one node, or on several nodes.
 //!
 //! Every step first checks whether it is done already. So if a crash or an unreachable node
 //! interrupts a call, the call can be repeated on the same node. It then continues where it
 //! stopped.
 //!
-//! A cluster of several nodes: one node creates it alone, and then adds the others.
+//! With several nodes, one node creates the cluster alone, and then adds the others.
 //!
 //! ```text
 //!  alone:  meta group with one voter ─▶ InitCluster ─▶ SetNode for every node, with its disk

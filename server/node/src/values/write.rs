@@ -1,4 +1,5 @@
-//! Writes values, each at most once.
+//! Writes values, each at most once: checks the format, joins the writes of many callers, and brings
+//! them to the leader.
 
 use std::{
     collections::{BTreeMap, HashMap, hash_map::Entry},
