@@ -50,7 +50,6 @@ mod cell_protocol;
 mod cells;
 #[cfg(test)]
 mod cluster_tests;
-mod cut_off;
 mod deprecated;
 mod disk_history;
 mod entry_sink;
@@ -99,12 +98,11 @@ pub use group::status::{GroupStatus, ReplicaRole};
 pub use health::{HealthFinding, Sickness};
 #[doc(hidden)]
 pub use large_values::load_large_value;
-pub use local_node::options::NodeOptions;
+pub use local_node::NodeOptions;
 pub use node::Node;
 pub use propose::proposer::ProposerStats;
 pub use propose::replies::PendingReplies;
-pub use read::barrier::Consistency;
-pub use read::staleness::Staleness;
+pub use read::{Consistency, Staleness};
 #[doc(hidden)]
 pub use restore::{
     BackupContents, ClusterLayout, GroupSize, RestoredNode, check_empty, restore_cluster,

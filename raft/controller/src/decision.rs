@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use switchboard_engine::{ActiveMove, MoveStep, PlacementIntent, ReplicaMove};
 use switchboard_raft::NodeId;
@@ -11,11 +11,14 @@ use switchboard_raft::NodeId;
 use crate::{
     error::PlacementError,
     layout::{ReplicaLayout, apply_move},
-    limits::{MOVES_AT_ONCE_MAX, REBALANCE_WAIT_MAX, REPLICAS_PER_SHARD},
-    lists::list_ids,
+    limits::{MOVES_AT_ONCE_MAX, REPLICAS_PER_SHARD},
+    list_ids,
     planner::{MoveRound, plan_round},
     view::{NodeFault, PlacementNode, PlacementShard, PlacementView},
 };
+
+/// How long a rebalance waits for a failed node that would get replicas.
+const REBALANCE_WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// What happens next to a recorded move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -163,8 +166,14 @@ fn choose_action(
 fn choose_removal_action(view: &PlacementView, removal: ReplicaMove) -> MoveAction {
     let others = apply_move(&view.shards[&removal.shard].replicas, removal);
     let is_needed = others.len() >= REPLICAS_PER_SHARD && !view.is_surplus(removal.from, &others);
-    let undo = others.iter().find_map(|node| Some(MoveAction::Undo(*node, view.fault(*node)?)));
-    undo.filter(|_| is_needed).unwrap_or(MoveAction::Advance)
+    if is_needed {
+        for &node in &others {
+            if let Some(fault) = view.fault(node) {
+                return MoveAction::Undo(node, fault);
+            }
+        }
+    }
+    MoveAction::Advance
 }
 
 /// Names the recorded moves that neither end nor are undone by themselves.

@@ -9,12 +9,13 @@ use switchboard_engine::ReplicaMove;
 use switchboard_raft::NodeId;
 
 use crate::{
-    capacity::{Resource, ResourceBytes, Shortage},
     error::PlacementError,
-    limits::HEADROOM_DIVISOR,
     planted_bugs,
-    view::{NodeFault, PlacementView},
+    view::{NodeFault, PlacementView, Resource, ResourceBytes, Shortage},
 };
+
+/// A new replica must leave one in this many bytes of each resource free.
+const HEADROOM_DIVISOR: u64 = 20;
 
 #[derive(Clone, Copy, Default)]
 struct NodeLoad {
@@ -42,7 +43,9 @@ impl<'a> ReplicaLayout<'a> {
         let mut layout = Self { view, replicas: BTreeMap::new(), loads: BTreeMap::new() };
         for (shard, placed) in &view.shards {
             layout.replicas.insert(*shard, placed.replicas.clone());
-            placed.replicas.iter().for_each(|node| layout.add_load(*shard, *node));
+            for node in &placed.replicas {
+                layout.add_load(*shard, *node);
+            }
         }
         for moving in view.moves() {
             let to = moving.replica.to;
@@ -160,15 +163,17 @@ impl<'a> ReplicaLayout<'a> {
     /// The zone that gets most replicas of a shard through this move.
     pub(crate) fn find_new_majority_zone(&self, moved: ReplicaMove) -> Option<&'a str> {
         let had_none = self.view.majority_zone(self.nodes_of(moved.shard)).is_none();
-        self.view.majority_zone(&self.nodes_after(moved)).filter(|_| had_none)
+        if had_none { self.view.majority_zone(&self.nodes_after(moved)) } else { None }
     }
 
     /// Refuses a move that gives one zone a majority, if a move to another member would not. Missing
     /// copies come first, so only the move of a sound replica is refused.
     pub(crate) fn check_zones(&self, moved: ReplicaMove) -> Result<(), PlacementError> {
         let ReplicaMove { shard, from, .. } = moved;
-        let zone = self.find_new_majority_zone(moved).filter(|_| self.view.is_sound(from));
-        let Some(zone) = zone else { return Ok(()) };
+        let Some(zone) = self.find_new_majority_zone(moved) else { return Ok(()) };
+        if !self.view.is_sound(from) {
+            return Ok(());
+        }
         let mut others = self.rank_moves(shard, from).into_iter();
         match others.find(|other| self.find_new_majority_zone(*other).is_none()) {
             Some(other) => {

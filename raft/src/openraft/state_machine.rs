@@ -10,6 +10,7 @@
 
 use std::io;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::Stream;
@@ -26,14 +27,20 @@ use super::catch_ups::CatchUps;
 use super::convert::{decode_stored_membership, payload_to_engine, to_engine, to_raft};
 use super::snapshot::{RaftSnapshot, SnapshotData, SnapshotDir};
 use super::types::{RaftLogId, Replies, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::limits::{
-    APPLY_COMMANDS_PER_TURN, DESCRIPTOR_RETRY_PAUSE, SNAPSHOT_CANCEL_INTERVAL,
-    SPACE_RETRY_PAUSE_MAX, SPACE_RETRY_PAUSE_MIN,
-};
+use crate::limits::SNAPSHOT_CANCEL_INTERVAL;
 use crate::overlap::Overlap;
 use crate::planted_bugs;
 use crate::replica_health::ReplicaHealth;
 use crate::tasks;
+
+/// A group applies entries with about this many commands before it lets other tasks run.
+const APPLY_COMMANDS_PER_TURN: usize = 64;
+/// Pause before work that found no free file descriptor is repeated.
+const DESCRIPTOR_RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Pause before a snapshot that found no room on the disk is installed again. It doubles up to the
+/// maximum, because each attempt fills the disk.
+const SPACE_RETRY_PAUSE_MIN: Duration = Duration::from_millis(500);
+const SPACE_RETRY_PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// The state machine of one group.
 pub(crate) struct StateMachine {
@@ -97,7 +104,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let mut is_first = true;
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
-            if std::mem::take(&mut is_first) {
+            if is_first {
+                is_first = false;
                 self.yield_to_next_entry(responder.is_some()).await;
             }
             let log_id = to_engine(&entry.log_id());
@@ -161,7 +169,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let mut snapshot = self.new_snapshot_builder(false).current_checkpoint()?;
         // openraft replicates from the entry after this one. With the checkpoint's entry, it would send
         // all the log since then, although the export has it.
-        if let Some((snapshot, catch_ups)) = snapshot.as_mut().zip(self.catch_ups.get()) {
+        if let Some(snapshot) = &mut snapshot
+            && let Some(catch_ups) = self.catch_ups.get()
+        {
             let included = catch_ups.find_included_entry(self.shard.applied()).map(to_raft);
             snapshot.meta.last_log_id = snapshot.meta.last_log_id.max(included);
         }

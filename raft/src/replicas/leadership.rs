@@ -11,6 +11,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use switchboard_engine::{GroupId, META_GROUP};
@@ -21,12 +22,16 @@ use crate::NodeId;
 use crate::group::Group;
 use crate::group::status::{GroupStatus, ReplicaRole};
 use crate::health::HealthBoard;
-use crate::limits::{
-    BALANCE_ENTRIES_BEHIND_MAX, BALANCE_INTERVAL, TRANSFER_ATTEMPTS_MAX, TRANSFER_RETRY_PAUSE,
-    TRANSFER_RETRY_TIME_MAX,
-};
+use crate::limits::{BALANCE_ENTRIES_BEHIND_MAX, BALANCE_INTERVAL};
 use crate::local_node::GroupTable;
 use crate::tasks::join_all;
+
+/// How often a node that stops tries to transfer the leadership of a group.
+const TRANSFER_ATTEMPTS_MAX: usize = 4;
+/// The pause between two of these attempts.
+const TRANSFER_RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// No further attempt begins after this time.
+const TRANSFER_RETRY_TIME_MAX: Duration = Duration::from_secs(8);
 
 /// Transfers every group that this node leads to the most up-to-date voter. After a refusal, it
 /// tries the other voters, and then the same ones again.
@@ -113,7 +118,9 @@ fn distribute_leaders(replicas: &BTreeMap<GroupId, Vec<NodeId>>) -> BTreeMap<Gro
     for node in replicas.values().flatten() {
         led_groups.entry(*node).or_default();
     }
-    leaders.values().for_each(|node| *led_groups.entry(*node).or_default() += 1);
+    for node in leaders.values() {
+        *led_groups.entry(*node).or_default() += 1;
+    }
     // Each round makes the counts more even, so the loop ends.
     loop {
         let gain = |(group, leader): (&GroupId, &NodeId)| {
@@ -143,8 +150,7 @@ fn compute_desired_leaders(meta: &Group) -> BTreeMap<GroupId, NodeId> {
         state.has_default_shards()
     });
     let mut leaders = distribute_leaders(&replicas);
-    // An only shard has nothing to balance, so it stays on the first node. Release 0.3.0 disagrees, but
-    // is never part of a cluster with the default number.
+    // An only shard has nothing to balance, so it stays on the first node.
     if has_default_shards
         && let Ok([(group, voters)]) = <[_; 1]>::try_from(Vec::from_iter(replicas))
     {

@@ -21,8 +21,8 @@ use parking_lot::Mutex;
 use switchboard_engine::timekeeper::{ClockSample, TimeReading, Timekeeper};
 use switchboard_engine::{Calendar, Command};
 
+use super::MicroClock;
 use super::clocks::{ClockReading, ClusterClocks, MedianClock};
-use super::micro_clock::MicroClock;
 use crate::limits::CLOCK_STEADY_MIN;
 use crate::{NodeId, planted_bugs};
 
@@ -107,15 +107,22 @@ impl LogTime {
         } else if let Some(correction) = reading.correction {
             self.unlogged_offset_ms.store(correction.offset_ms, Ordering::Relaxed);
         }
-        let correction = reading.correction.filter(|_| can_correct).map(Command::CorrectDate);
-        correction.or(reading.has_leapt.then_some(Command::Tick)).filter(|_| is_leader)
+        if !is_leader {
+            return None;
+        }
+        match reading.correction {
+            Some(correction) if can_correct => Some(Command::CorrectDate(correction)),
+            _ => reading.has_leapt.then_some(Command::Tick),
+        }
     }
 
     /// Turns absolute expiries into log time while the group cannot correct its date.
     pub(crate) fn convert_expiries(&self, commands: &mut [Command]) {
         let offset_ms = self.unlogged_offset_ms.load(Ordering::Relaxed);
         if offset_ms != 0 {
-            commands.iter_mut().for_each(|command| command.shift_expiry_dates(offset_ms));
+            for command in commands {
+                command.shift_expiry_dates(offset_ms);
+            }
         }
     }
 

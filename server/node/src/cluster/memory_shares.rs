@@ -10,7 +10,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use switchboard_engine::{GroupId, MetaState};
 use switchboard_raft::NodeId;
 
-use crate::limits::{MEMORY_SHARED_OUT_DIVISOR, MEMORY_TIGHT_BYTES, VALUE_MEMORY_ALARM_PERCENT};
+use crate::limits::VALUE_MEMORY_ALARM_PERCENT;
+
+/// A shard has little room if it may grow by less than this.
+const MEMORY_TIGHT_BYTES: i64 = 128 << 20;
+/// This last part of a node's limit is shared out equally among its shards.
+const MEMORY_SHARED_OUT_DIVISOR: u64 = 10;
 
 /// The cluster counts as one more node, which holds every group. No real node has this id.
 const WHOLE_CLUSTER: NodeId = 0;
@@ -86,7 +91,7 @@ impl MemoryShares {
         });
         // If the settings differ, all leaders take the highest. A lower one still limits its node.
         let highest = limits.values().map(|limit| limit.bytes_max).max();
-        let cluster_limit = highest.filter(|_| is_configured && !all_groups.is_empty());
+        let cluster_limit = if is_configured && !all_groups.is_empty() { highest } else { None };
         let cluster = cluster_limit.map(|limit| (WHOLE_CLUSTER, limit, &all_groups));
         let usage_of = |group: &GroupId| usage.get(group).copied().unwrap_or_default();
         let mut totals = Vec::new();

@@ -18,11 +18,10 @@ use tokio::{
 use tonic::Status;
 
 use super::{ClientNews, ask_nodes};
-use crate::errors;
-use crate::limits::{
-    CLIENT_NEWS_TIMEOUT, PUBLICATION_BATCH_BYTES, PUBLICATION_QUEUE_BYTES_MAX,
-    PUBLICATIONS_QUEUED_MAX,
-};
+use crate::limits::{CLIENT_NEWS_TIMEOUT, PUBLICATION_QUEUE_BYTES_MAX, PUBLICATIONS_QUEUED_MAX};
+
+/// The size of one call with publications.
+const PUBLICATION_BATCH_BYTES: usize = 256 << 10;
 
 /// The publications of one command or step, for one node.
 struct QueuedPublications {
@@ -166,7 +165,8 @@ impl ClientNews {
     ) -> TellBatchResponse {
         if batch.items.is_empty() {
             let members = self.wait_for_queues_of(self.list_other_members());
-            return join(self.answer_batch_here(batch), members).await.0;
+            let (answer, ()) = join(self.answer_batch_here(batch), members).await;
+            return answer;
         }
         let mut answer = self.answer_batch_here(batch).await;
         let deadline = Instant::now() + CLIENT_NEWS_TIMEOUT;
@@ -237,16 +237,8 @@ impl ClientNews {
     ) -> Option<()> {
         while !rest.is_empty() {
             let items = rest.split_off(..count_in_batch(rest))?;
-            match self.send_batch(node, items.to_vec()).await {
-                Ok(answer) => counts.extend(answer.receivers),
-                // A release before 0.6.0 takes one publication at a time.
-                Err(error) if errors::is_unknown_peer_call(&error) => {
-                    for item in items {
-                        counts.push(self.tell_node(node, item.clone()).await?.receivers);
-                    }
-                }
-                Err(_) => return None,
-            }
+            let answer = self.send_batch(node, items.to_vec()).await.ok()?;
+            counts.extend(answer.receivers);
         }
         Some(())
     }
