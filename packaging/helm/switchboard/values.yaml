@@ -20,7 +20,7 @@ store:
   resources:
     requests: { cpu: "2", memory: 4Gi }
   tolerations: []
-  # Further settings in TOML, from docs/reference/store.md.
+  # Further settings in TOML, from docs/reference/settings.md.
   config: ""
 
 # The Redis protocol, at the Service RELEASE-redis. Clients need TLS, and as their password an
@@ -35,7 +35,7 @@ gateway:
   resources:
     requests: { cpu: "1", memory: 1Gi }
   tolerations: []
-  # Further settings in TOML, from docs/reference/gateway.md and chat.md.
+  # Further settings in TOML, from docs/reference/settings.md.
   config: ""
   chatConfig: ""
   # An OpenID provider that signs login tokens. Empty: login-key.pub in the gateways' Secret.

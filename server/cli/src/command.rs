@@ -36,11 +36,13 @@ pub(crate) mod value;
 mod web_chat;
 
 use std::num::NonZero;
+use std::time::Duration;
 
 use switchboard_output::{CommandError, ErrorContext};
 use switchboard_process::event_loops::EventLoops;
 
-use crate::limits::RUNTIME_SHUTDOWN_TIMEOUT;
+/// Longest wait for blocked threads at the end of a command. They cannot be cancelled.
+const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 const THREADS_VARIABLE: &str = "TOKIO_WORKER_THREADS";
 

@@ -67,6 +67,9 @@ const ABOUT: &str = "Switchboard is a session store: keys and values that expire
   switchboard device --as bob chat alice          and as bob, in a new terminal
   switchboard session locate alice                where alice is connected
 
+A duration is a number with ms, s, m, h or d, such as 90s or 1h30m. A bare number has the unit that \
+the help of its flag names.
+
 Exit codes: 0 success, 1 failure, 2 invalid arguments or configuration."
 )]
 struct Cli {
@@ -120,6 +123,9 @@ enum TopLevelCommand {
     #[command(subcommand)]
     Bench(command::bench::BenchCommand),
     Completions(command::completions::CompletionsCommand),
+    // Other programs have this command, so users try it. It is the same as `cluster status`.
+    #[command(hide = true)]
+    Status(command::cluster::status::ClusterStatusArgs),
 }
 
 impl Cli {
@@ -133,6 +139,7 @@ impl Cli {
             TopLevelCommand::Directory(directory) => directory.run(),
             TopLevelCommand::Device(device) => block_on(device.run(output)),
             TopLevelCommand::Cluster(cluster) => block_on(cluster.run(output)),
+            TopLevelCommand::Status(status) => block_on(status.run(output)),
             TopLevelCommand::Node(node) => block_on(node.run(output)),
             TopLevelCommand::Cell(cell) => block_on(cell.run(output)),
             TopLevelCommand::Shard(shard) => block_on(shard.run(output)),
@@ -157,7 +164,10 @@ impl Cli {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+    use crate::command::value::ValueCommand;
 
     #[test]
     fn the_command_line_is_consistent() {
@@ -177,6 +187,64 @@ mod tests {
             command.get_subcommands().for_each(check);
         }
         check(&Cli::command());
+    }
+
+    fn parse(line: &str) -> TopLevelCommand {
+        Cli::try_parse_from(line.split(' ')).unwrap().command
+    }
+
+    #[test]
+    fn the_usual_names_of_other_programs_lead_to_the_right_command() {
+        let set = parse("switchboard value set greeting hello --ttl 60");
+        let TopLevelCommand::Value(ValueCommand::Put { ttl, .. }) = set else { panic!("{set:?}") };
+        assert_eq!(ttl, Some(Duration::from_secs(60)));
+        let del = parse("switchboard value del greeting");
+        assert!(matches!(del, TopLevelCommand::Value(ValueCommand::Delete { .. })), "{del:?}");
+        let status = parse("switchboard status --store 127.0.0.1:1");
+        assert!(matches!(status, TopLevelCommand::Status(_)), "{status:?}");
+    }
+
+    #[test]
+    fn every_duration_takes_a_unit_and_a_bare_number() {
+        fn check(command: &clap::Command) {
+            for arg in command.get_arguments() {
+                let place = format!("{} {}", command.get_name(), arg.get_id());
+                let texts = match arg.get_value_names().map(|names| names[0].as_str()) {
+                    Some("TIME") => ["20", "20s"],
+                    Some("DAYS") => ["20", "20d"],
+                    Some("S" | "SECONDS" | "MS") => panic!("{place}: name the value TIME"),
+                    _ => continue,
+                };
+                let value = clap::Arg::new("value").value_parser(arg.get_value_parser().clone());
+                let alone = clap::Command::new("alone").arg(value);
+                for text in texts {
+                    let parsed = alone.clone().try_get_matches_from(["alone", text]);
+                    assert!(parsed.is_ok(), "{place} refuses {text}");
+                }
+            }
+            command.get_subcommands().for_each(check);
+        }
+        check(&Cli::command());
+    }
+
+    #[test]
+    fn the_help_says_which_commands_cannot_be_undone() {
+        let root = Cli::command();
+        for (group, name) in [("shard", "split"), ("mailbox", "purge")] {
+            let command = root.find_subcommand(group).unwrap().find_subcommand(name).unwrap();
+            let about = command.get_about().unwrap().to_string();
+            assert!(about.contains("cannot be undone"), "{about}");
+        }
+    }
+
+    #[test]
+    fn only_a_few_flags_of_dev_are_outside_a_group() {
+        let root = Cli::command();
+        let flags = root.find_subcommand("dev").unwrap().get_arguments();
+        let ungrouped = flags.filter(|flag| flag.get_help_heading().is_none());
+        let mut names: Vec<_> = ungrouped.filter_map(clap::Arg::get_long).collect();
+        names.sort_unstable();
+        assert_eq!(names, ["config", "data", "ephemeral", "print-config"]);
     }
 
     #[test]

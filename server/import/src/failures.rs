@@ -6,7 +6,8 @@ use switchboard_engine::limits::SHORT_KEY_BYTES_MAX;
 use switchboard_output::format::format_user;
 use switchboard_process::telemetry;
 
-use crate::limits::IMPORT_FAILURES_LISTED_MAX;
+/// Failed keys in the JSON result of an import. Standard error names all.
+const IMPORT_FAILURES_LISTED_MAX: usize = 1_000;
 
 #[derive(Default, Serialize)]
 pub(crate) struct KeyFailures {

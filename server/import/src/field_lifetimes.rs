@@ -1,7 +1,7 @@
 //! Finds the hashes whose fields expire (`HEXPIRE`). The store has no such lifetimes, so the copy
 //! of an expired login would stay valid.
 
-use switchboard_loadgen::redis_protocol::RedisReply;
+use switchboard_process::redis_protocol::RedisReply;
 use switchboard_process::telemetry;
 
 use crate::redis_client::RedisConnection;

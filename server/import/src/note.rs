@@ -5,7 +5,8 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use sha2::{Digest as _, Sha256};
 use switchboard_api::v1::ValueKind;
 
-use crate::limits::IMPORT_NOTE_TTL_MS_MAX;
+/// Maximum lifetime of the note about an imported key.
+const IMPORT_NOTE_TTL_MS_MAX: u64 = 7 * 24 * 60 * 60 * 1000;
 
 /// The lifetime of a key without an expiry.
 pub(crate) const NEVER_EXPIRES: u64 = u64::MAX;

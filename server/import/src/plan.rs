@@ -3,9 +3,13 @@
 //! A key and its note are two values, so no write changes both. A note therefore announces each
 //! write with its digest. After an interruption, the next import recognizes the written data.
 
-use crate::limits::{IMPORT_NOTE_LAG_MS_MAX, IMPORT_TTL_TOLERANCE_MS};
 use crate::note::{ImportNote, NoteState, SourceId, ValueDigest, digest_value, note_ttl_ms};
 use crate::source::SourceValue;
+
+/// How long a note may outlive its copy, because it is written later.
+const IMPORT_NOTE_LAG_MS_MAX: u64 = 10_000;
+/// An import takes lifetimes for equal if they differ by at most this.
+const IMPORT_TTL_TOLERANCE_MS: u64 = 1_000;
 
 /// What the store has under a key.
 #[derive(Clone, Copy, Default)]

@@ -4,19 +4,24 @@ mod address;
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
-use switchboard_loadgen::redis_protocol::{RedisReply, RedisTransport, read_reply, write_command};
+use switchboard_api::limits::FIELDS_BYTES_MAX;
 use switchboard_output::CommandError;
 use switchboard_process::http_client::tls_config;
+use switchboard_process::redis_protocol::{RedisReply, RedisTransport, read_reply, write_command};
 use tokio::io::{AsyncWriteExt as _, BufReader};
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 
 pub use self::address::RedisAddress;
-use crate::limits::{IMPORT_REPLY_BYTES_MAX, REDIS_TIMEOUT};
 
 /// `redis-cli` reads its password from the same variable.
 pub const PASSWORD_VARIABLE: &str = "REDISCLI_AUTH";
+/// How long a command waits for a connection to Redis, or for a reply.
+const REDIS_TIMEOUT: Duration = Duration::from_secs(30);
+/// An import skips larger replies of Redis.
+const IMPORT_REPLY_BYTES_MAX: u64 = 2 * FIELDS_BYTES_MAX as u64;
 
 /// Sends commands in a pipeline, and reads their replies in order.
 pub struct RedisConnection {

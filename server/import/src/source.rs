@@ -8,12 +8,12 @@ use bytes::Bytes;
 use switchboard_api::limits::{FIELDS_BYTES_MAX, VALUE_BYTES_MAX, VALUE_KEY_BYTES_MAX};
 use switchboard_api::v1::ValueKind;
 use switchboard_engine::{Fields, SortedSet};
-use switchboard_loadgen::redis_protocol::RedisReply;
 use switchboard_output::CommandError;
+use switchboard_process::redis_protocol::RedisReply;
 
 use crate::field_lifetimes::FieldLifetimeCheck;
 use crate::info::SourceInfo;
-use crate::limits::{IMPORT_BATCH_BYTES, IMPORT_BATCH_KEY_BYTES, IMPORT_BATCH_KEYS_MAX};
+use crate::limits::IMPORT_BATCH_KEYS_MAX;
 use crate::note::NEVER_EXPIRES;
 use crate::redis_client::{RedisAddress, RedisConnection};
 
@@ -23,6 +23,10 @@ const ASSUMED_FIELD_BYTES: usize = 1_024;
 const FIELDS_MAX: usize = FIELDS_BYTES_MAX / 4;
 /// The two lengths of an encoded field take at most this.
 const FIELD_LENGTHS_BYTES: usize = 8;
+/// A batch of an import ends with the key that brings its keys to this length.
+const IMPORT_BATCH_KEY_BYTES: usize = 512 << 10;
+/// A batch of an import ends with the value that reaches this total size.
+const IMPORT_BATCH_BYTES: usize = 8 << 20;
 
 /// A key of Redis, in the form in which the store takes it.
 pub(crate) struct SourceValue {

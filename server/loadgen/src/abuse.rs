@@ -30,13 +30,16 @@ use tokio::time::sleep_until;
 use self::activity::AbuseActivity;
 use self::friends::Friends;
 use self::report::StoreContents;
-use crate::limits::{ABUSE_DRAIN_TIMEOUT, ABUSE_USERS_MAX};
+use crate::limits::ABUSE_DRAIN_TIMEOUT;
 use crate::load::device::{MessageId, READ_BYTES, next_frame};
 use crate::load::users::random_id_prefix;
 use crate::options::{GatewayOptions, number, seconds};
 use crate::{LoadError, LoginTokens};
 
 pub use self::report::AbuseReport;
+
+/// Maximum number of loud accounts, and of victims. An account has 16 connections.
+const ABUSE_USERS_MAX: usize = 1_000;
 
 /// Options of the test of a user's limits.
 #[derive(Debug, Clone, Args)]
@@ -52,11 +55,11 @@ pub struct AbuseOptions {
     /// Messages per second between all friends and victims together
     #[arg(long, value_name = "N", default_value_t = 200, value_parser = number(1_u32, 10_000))]
     rate: u32,
-    /// Length of the calm phase, in seconds
-    #[arg(long, value_name = "S", default_value = "10", value_parser = seconds)]
+    /// Length of the calm phase, in seconds or with a unit
+    #[arg(long, value_name = "TIME", default_value = "10", value_parser = seconds)]
     calm: Duration,
-    /// Length of the loud phase, in seconds
-    #[arg(long = "seconds", value_name = "S", default_value = "30", value_parser = seconds)]
+    /// Length of the loud phase, in seconds or with a unit
+    #[arg(long = "seconds", value_name = "TIME", default_value = "30", value_parser = seconds)]
     loud: Duration,
     /// What the accounts do [default: everything]
     #[arg(long, value_name = "A[,A]", value_delimiter = ',')]

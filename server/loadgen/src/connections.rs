@@ -77,8 +77,8 @@ pub struct MeasurementOptions {
     /// requires
     #[arg(long = "processes", value_name = "N", default_value_t = 0)]
     pub worker_processes: usize,
-    /// How long connections are idle before memory is read, in seconds
-    #[arg(long, value_name = "S", default_value = "3", value_parser = seconds)]
+    /// How long connections are idle before memory is read, in seconds or with a unit
+    #[arg(long, value_name = "TIME", default_value = "3", value_parser = seconds)]
     pub hold: Duration,
     /// Number of random devices that send each other a message at the end
     #[arg(long = "talk", value_name = "N", default_value_t = 0)]

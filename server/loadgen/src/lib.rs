@@ -31,7 +31,6 @@ mod login_tokens;
 pub mod options;
 pub mod process;
 mod progress;
-pub mod redis_protocol;
 pub mod replay;
 pub mod storm;
 pub mod usage;
@@ -39,6 +38,7 @@ mod worker;
 
 pub use error::LoadError;
 pub use login_tokens::{LoginTokens, TokenSigner};
+pub use switchboard_process::redis_protocol;
 
 /// The report of a run. Programs read its serialized form.
 pub trait RunReport: serde::Serialize {

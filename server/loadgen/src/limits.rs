@@ -28,19 +28,6 @@ pub const LOAD_USERS_MAX: u64 = 1_000_000_000;
 pub(crate) const BODY_POOL_BYTES: usize = 4 << 20;
 const _: () = assert!(BODY_POOL_BYTES >= switchboard_api::limits::BODY_BYTES_MAX);
 
-/// Maximum length of a status, an error or a header in a reply of the Redis protocol.
-pub(crate) const REDIS_LINE_BYTES_MAX: u64 = 8_192;
-/// `bench values` skips larger replies. Also the size of its buffer for reading.
-pub(crate) const VALUES_REPLY_BYTES_MAX: usize = 64 << 10;
-/// Maximum number of users of `bench values`: their set-up must end within [`VALUES_EXTRA_TTL`].
-pub(crate) const VALUES_USERS_MAX: u64 = 100_000;
-/// Users whose keys `bench values` creates at the same time.
-pub(crate) const VALUES_SETUP_IN_FLIGHT_MAX: usize = 100;
-/// How long `bench values` waits for a reply before and after the load.
-pub(crate) const VALUES_SETUP_TIMEOUT: Duration = Duration::from_secs(30);
-/// The lifetime of a key of `bench values` is the length of the run plus this time.
-pub(crate) const VALUES_EXTRA_TTL: Duration = Duration::from_secs(600);
-
 /// Maximum number of idle connections per worker. Stays below 20,000, a common open-file limit.
 pub const IDLE_CONNECTIONS_PER_WORKER_MAX: usize = 18_000;
 /// Maximum number of idle connections being opened concurrently, across all workers.
@@ -54,8 +41,6 @@ pub const STORM_GATEWAYS_MAX: usize = 64;
 /// open-file limit.
 pub const STORM_DEVICES_PER_WORKER_MAX: usize = 10_000;
 
-/// Maximum number of loud accounts, and of victims. An account has 16 connections.
-pub(crate) const ABUSE_USERS_MAX: usize = 1_000;
 /// A friend's message counts as lost if it has not arrived this long after the loud phase.
 pub(crate) const ABUSE_DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
 

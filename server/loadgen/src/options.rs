@@ -9,6 +9,7 @@ use std::time::Duration;
 use clap::Args;
 use switchboard_api::limits::BODY_BYTES_MAX;
 use switchboard_device::GatewayAddress;
+use switchboard_process::config::TimeUnit;
 
 use crate::LoadError;
 
@@ -46,8 +47,8 @@ pub struct MessageShape {
     /// Size of each message's body, in bytes
     #[arg(long, value_name = "N", default_value_t = 256, value_parser = number(0, BODY_BYTES_MAX))]
     pub size: usize,
-    /// Time after which messages expire if no device fetches them, in seconds
-    #[arg(long, value_name = "S", default_value = "120", value_parser = seconds)]
+    /// Time after which messages expire if no device fetches them, in seconds or with a unit
+    #[arg(long, value_name = "TIME", default_value = "120", value_parser = seconds)]
     pub ttl: Duration,
 }
 
@@ -62,9 +63,20 @@ pub fn number<T: FromStr + PartialOrd + Display + Copy>(
     }
 }
 
-/// Parses a time in seconds.
+/// Parses a duration from `min` to `max` seconds. A bare number counts seconds.
+pub fn seconds_between(min: f64, max: f64) -> impl Fn(&str) -> Result<f64, String> + Clone {
+    move |text: &str| {
+        let seconds = TimeUnit::Seconds.parse(text)?;
+        if !(min..=max).contains(&seconds) {
+            return Err(format!("must be from {min} to {max} seconds"));
+        }
+        Ok(seconds)
+    }
+}
+
+/// Parses a duration of up to one day. A bare number counts seconds.
 pub fn seconds(text: &str) -> Result<Duration, String> {
-    number(0.0, SECONDS_MAX)(text).map(Duration::from_secs_f64)
+    seconds_between(0.0, SECONDS_MAX)(text).map(Duration::from_secs_f64)
 }
 
 #[cfg(test)]
@@ -84,6 +96,8 @@ mod tests {
             assert!(fraction(bad).is_err(), "{bad}");
         }
         assert_eq!(seconds("0.5"), Ok(Duration::from_millis(500)));
+        assert_eq!(seconds("1h"), Ok(Duration::from_secs(3_600)));
         assert!(seconds("86401").is_err());
+        assert!(seconds("25h").is_err());
     }
 }

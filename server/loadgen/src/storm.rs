@@ -62,11 +62,11 @@ pub struct StormOptions {
     #[arg(long, value_name = "N", default_value_t = 2)]
     #[arg(value_parser = number(1, STORM_GATEWAYS_MAX))]
     pub gateways: usize,
-    /// How long to measure unaffected devices before the kill, in seconds
-    #[arg(long, value_name = "S", default_value = "5", value_parser = seconds)]
+    /// How long to measure unaffected devices before the kill, in seconds or with a unit
+    #[arg(long, value_name = "TIME", default_value = "5", value_parser = seconds)]
     pub calm: Duration,
-    /// How long devices may take to reconnect, in seconds
-    #[arg(long = "within", value_name = "S", default_value = "120", value_parser = seconds)]
+    /// How long devices may take to reconnect, in seconds or with a unit
+    #[arg(long = "within", value_name = "TIME", default_value = "120", value_parser = seconds)]
     pub reconnect_timeout: Duration,
     /// Look-ups per second by unaffected devices
     #[arg(long = "lookups", value_name = "N", default_value = "200")]

@@ -2,7 +2,6 @@
 
 #![forbid(unsafe_code)]
 
-mod device_advice;
 mod error;
 pub mod format;
 mod store_advice;
@@ -17,7 +16,6 @@ use indicatif::ProgressStyle;
 use serde::Serialize;
 use switchboard_process::telemetry;
 
-pub use self::device_advice::cannot_open_error;
 pub use self::error::{CommandError, ErrorContext};
 
 /// The format of results.
@@ -94,9 +92,12 @@ fn escape_json(json: String) -> String {
     if !json.contains(telemetry::is_unprintable) {
         return json;
     }
-    let escape = |character: char| match telemetry::is_unprintable(character) {
-        true => format!("\\u{:04x}", u32::from(character)),
-        false => character.to_string(),
+    let escape = |character: char| {
+        if telemetry::is_unprintable(character) {
+            format!("\\u{:04x}", u32::from(character))
+        } else {
+            character.to_string()
+        }
     };
     json.chars().map(escape).collect()
 }

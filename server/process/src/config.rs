@@ -4,7 +4,7 @@
 //! Later sources override earlier ones: defaults, file, environment, flags. In the environment, two
 //! underscores separate a section from its key: `SWITCHBOARD_LIMITS__TTL_MS` is `ttl_ms` in
 //! `[limits]`. Durations and sizes are integers, with the unit in the key (`lease_ms`,
-//! `body_bytes_max`).
+//! `body_bytes_max`). A duration may also be a text with its own unit, such as `1h`.
 //!
 //! Unknown keys and invalid values are errors. All of them are reported at once, each with its
 //! source. The valid keys are those of the serialized default configuration. Unknown environment
@@ -12,6 +12,7 @@
 //! [`ConfigSources::ignored_variables`].
 
 mod declaration;
+mod durations;
 mod environment;
 mod faults;
 mod schema;
@@ -34,6 +35,7 @@ use crate::url::hide_secrets;
 pub use switchboard_service::is_host_port;
 
 pub use declaration::{Field, Flag, SettingType, Settings, ValueKind, string_list, string_or_list};
+pub use durations::TimeUnit;
 pub use environment::variable_name;
 pub use faults::{ConfigFault, Faults};
 
@@ -149,6 +151,9 @@ impl ConfigSources {
             });
             let values = schema::without_unknown_keys(values, &valid_keys);
             layers.push(ConfigLayer { source: "on the command line".to_owned(), values });
+        }
+        for layer in &mut layers {
+            durations::resolve_durations(&mut layer.values);
         }
         let are_values_usable = check_values::<T>(&layers, &mut faults);
         if are_values_usable {

@@ -6,6 +6,7 @@
 //! - [`connections`] limits the connections of every port.
 //! - [`event_loops`] keeps the work of a message on one thread.
 //! - [`http_client`] sends requests to other servers. [`url`] checks their URLs.
+//!   [`redis_protocol`] encodes commands for a Redis server, and reads its replies.
 //! - [`FileChanges`] tells when files have to be read again.
 //! - [`Readiness`] says whether a server can serve, for health checks over HTTP and gRPC.
 //! - [`Shutdown`] ends a server gracefully. [`tasks`] starts background tasks.
@@ -30,6 +31,7 @@ pub mod http_client;
 pub mod limits;
 pub mod metrics;
 pub mod open_files;
+pub mod redis_protocol;
 pub mod shared_settings;
 mod signals;
 pub mod telemetry;

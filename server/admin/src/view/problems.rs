@@ -214,7 +214,8 @@ fn check_node_alarms(view: &ClusterView, node: &NodeView, items: &mut Vec<Cluste
     }
 }
 
-/// Finds the next step for a node that was added or drained.
+/// Finds the next step for a node that was added or drained. A node for which no replica is left is
+/// a spare, and needs no step.
 fn check_node_placement(view: &ClusterView, node: &NodeView, items: &mut Vec<ClusterProblem>) {
     let id = node.node;
     if view.replicas_on(id).next().is_some() || !view.moves.is_empty() {
@@ -230,14 +231,6 @@ fn check_node_placement(view: &ClusterView, node: &NodeView, items: &mut Vec<Clu
         let remedy = "A rebalance gives it its share.";
         let item = Severity::Notice.item(problem, remedy, "resize.md#add-nodes");
         items.push(ClusterProblem { action: Some(RemedyAction::Rebalance), ..item });
-    } else if node.reachable
-        && view.shards.iter().all(|it| it.replicas.len() >= REPLICAS_PER_SHARD)
-        // If a node has failed or is draining, this one may be its replacement and needs no split.
-        && view.nodes.iter().all(|it| it.reachable && it.fault.is_none() && !it.draining)
-    {
-        let problem = format!("Node {id} has no replicas, because there are too few shards");
-        let remedy = "Double them with `switchboard shard split`, and rebalance.";
-        items.push(Severity::Notice.item(problem, remedy, "split.md#split"));
     }
 }
 

@@ -7,9 +7,13 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use switchboard_output::{CommandError, OutputFormat, row};
+use switchboard_process::config::TimeUnit;
 use switchboard_process::tls::{
     CertificateAuthority, CertificateError, CertificateRequest, CertificateRole,
 };
+
+/// The longest validity of a certificate: 100 years.
+const VALID_DAYS_MAX: u32 = 36_500;
 
 /// Create certificates, signed by a private certificate authority (CA)
 ///
@@ -48,14 +52,15 @@ pub(crate) struct CertInitArgs {
     #[arg(long, default_value = "Switchboard CA")]
     name: String,
     /// Days for which the CA is valid
-    #[arg(long, default_value_t = 3_650, value_parser = clap::value_parser!(u32).range(1..=36_500))]
+    #[arg(long, default_value_t = 3_650, value_parser = parse_days)]
     days: u32,
 }
 
 /// Issue a certificate with its private key: DIR/NAME.pem and DIR/NAME.key
 ///
 /// With --replace, the roles, hosts and days of the present certificate stay unless you name others.
-/// `cert renew` renews all certificates. Servers reload changed files, and open connections continue.
+/// `cert renew` renews all certificates. Servers reload changed files. A connection that was
+/// opened with the old certificate ends when that certificate expires.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard cert issue gateway-1 --dir ./certs \\
@@ -75,12 +80,21 @@ pub(crate) struct CertIssueArgs {
     /// localhost,127.0.0.1,::1]
     #[arg(long, value_name = "H[,H]", value_delimiter = ',')]
     host: Vec<String>,
-    /// Days for which the certificate is valid [default: 365 for a gateway, 90 for other roles]
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=36_500))]
+    /// Days for which the certificate is valid [default: 365 if gateway is the only role, or else
+    /// 90]
+    #[arg(long, value_parser = parse_days)]
     days: Option<u32>,
     /// Replace existing files of this name
     #[arg(long)]
     replace: bool,
+}
+
+fn parse_days(text: &str) -> Result<u32, String> {
+    let days = TimeUnit::Days.parse_whole(text)?;
+    if !(1..=VALID_DAYS_MAX).contains(&days) {
+        return Err(format!("must be from 1 to {VALID_DAYS_MAX} days"));
+    }
+    Ok(days)
 }
 
 #[derive(Debug, Serialize)]
@@ -177,9 +191,10 @@ impl CertIssueArgs {
     fn run(self) -> Result<WrittenCertificate, CertificateError> {
         let request = self.build_request()?;
         let issued = CertificateAuthority::open(&self.dir)?.issue(&request)?;
-        let (certificate, key) = match self.replace {
-            true => issued.replace(&self.dir, &request.name)?,
-            false => issued.save(&self.dir, &request.name)?,
+        let (certificate, key) = if self.replace {
+            issued.replace(&self.dir, &request.name)?
+        } else {
+            issued.save(&self.dir, &request.name)?
         };
         Ok(WrittenCertificate::new(request, certificate, key))
     }

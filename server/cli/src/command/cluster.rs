@@ -3,7 +3,7 @@
 mod check;
 mod events;
 mod prepare;
-mod status;
+pub(crate) mod status;
 
 use std::time::Duration;
 

@@ -89,7 +89,9 @@ async fn poll(client: &Client, first_poll: Instant, meta_timeout: Duration) -> P
     let (cluster, gateways, moves, split) =
         tokio::join!(ClusterState::fetch(client), gateways, moves, split);
     let mut cluster = cluster.map_err(|error| CommandError::from(error).message().to_owned());
-    if let (Ok(cluster), Ok(split)) = (&mut cluster, split) {
+    if let Ok(cluster) = &mut cluster
+        && let Ok(split) = split
+    {
         cluster.split = split;
     }
     PollResult { at: first_poll.elapsed(), cluster, gateways, moves }

@@ -9,7 +9,7 @@ mod keys;
 
 use std::path::Path;
 
-use clap::Args;
+use clap::{Arg, Args};
 use switchboard_chat::{ChatConfig, PushConfig};
 use switchboard_gateway::GatewayConfig;
 use switchboard_process::addresses;
@@ -54,7 +54,7 @@ const API_KEY_FILE: &str = "api-key";
   switchboard dev --cluster-ca certs/ca.pem --cluster-cert certs/all.pem \\
       --cluster-key certs/all.key
   switchboard dev --free-ports --data ./my-data      then read ./my-data/addresses.json")]
-#[command(mut_arg("data", |data| data.conflicts_with("ephemeral")))]
+#[command(mut_arg("data", |data| data.conflicts_with("ephemeral")), mut_args(add_heading))]
 pub(crate) struct DevCommand {
     #[command(flatten)]
     config: ConfigArgs,
@@ -63,6 +63,25 @@ pub(crate) struct DevCommand {
     /// Let the system choose the ports for all addresses that you do not set
     #[arg(long)]
     free_ports: bool,
+}
+
+/// The headings of `dev --help`, each with the beginnings of the keys below it. The first match wins.
+const HEADINGS: [(&str, &[&str]); 6] = [
+    ("Redis clients", &["listen_resp", "resp_", "tls_resp_"]),
+    ("Addresses", &["listen_", "http_", "free_ports", "insecure"]),
+    ("Certificate for devices", &["tls_"]),
+    ("Login tokens", &["auth_"]),
+    ("Store", &["shards", "replace_after_ms"]),
+    ("Wake-ups and events", &["push.", "events."]),
+];
+
+fn add_heading(flag: Arg) -> Arg {
+    for (heading, prefixes) in HEADINGS {
+        if prefixes.iter().any(|prefix| flag.get_id().as_str().starts_with(prefix)) {
+            return flag.help_heading(heading);
+        }
+    }
+    flag
 }
 
 impl DevCommand {

@@ -5,6 +5,7 @@ mod lifetime;
 use std::num::NonZero;
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use std::time::Instant;
 
 use clap::Args;
@@ -20,7 +21,10 @@ use tokio::runtime::{Builder, Runtime};
 use tokio_util::sync::CancellationToken;
 
 use super::store_client::StoreArgs;
-use crate::limits::{DATA_LOCK_POLL_INTERVAL, DATA_LOCK_TIMEOUT};
+
+/// How long `directory --data` waits for another process to close the store.
+const DATA_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+const DATA_LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Serve sessions and mailboxes to a gateway of your own, as lines of JSON
 ///

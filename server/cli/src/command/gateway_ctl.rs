@@ -122,9 +122,10 @@ fn process_table(processes: &[RegisteredProcess]) -> comfy_table::Table {
     let mut table =
         table(["name", "kind", "id", "incarnation", "address", "connections", "lease", "since"]);
     for process in processes {
-        let lease = match process.live {
-            true => format!("{:.1} s", process.lease_ms_left as f64 / 1e3),
-            false => "ended".to_owned(),
+        let lease = if process.live {
+            format!("{:.1} s", process.lease_ms_left as f64 / 1e3)
+        } else {
+            "ended".to_owned()
         };
         table.add_row(row![
             printable_line(&process.name),

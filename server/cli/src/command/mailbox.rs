@@ -61,7 +61,7 @@ pub(crate) struct MailboxPeekArgs {
     store: StoreArgs,
 }
 
-/// Permanently delete all messages of a mailbox
+/// Delete all messages of a mailbox; this cannot be undone
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard mailbox purge bob --reason \"asked for by bob, ticket 4711\"")]
@@ -86,8 +86,8 @@ impl MailboxCommand {
     }
 }
 
-/// Chooses device 1 if the name has none. Then it names the user's other devices, whose mailboxes
-/// the command does not cover.
+/// Returns the device that `name` has, or else device 1. In that case, it also prints the user's
+/// other devices, whose mailboxes the command does not cover.
 async fn choose_device(client: &Client, name: &DeviceName) -> DeviceRef {
     if name.device.is_none()
         && let Ok(located) = client.locate(vec![name.user.clone()], v1::Read::Local).await
@@ -187,6 +187,7 @@ impl MailboxPurgeArgs {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect().await?;
         let purged = client.purge(choose_device(&client, &self.device).await, self.reason).await?;
+        telemetry::print("the mailbox is purged, and this cannot be undone");
         let messages = purged.messages;
         let bytes = purged.bytes;
         let purged = object! { messages, bytes };

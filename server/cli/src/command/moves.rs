@@ -98,7 +98,7 @@ pub(super) fn build_move_table(
     let mut table = table(["shard", "from node", "to node", "size"]);
     let mut total = 0;
     for PlannedMove { shard, from, to } in moves {
-        let bytes = shard_bytes.get(shard).copied().filter(|_| *to != 0).unwrap_or(0);
+        let bytes = if *to == 0 { 0 } else { shard_bytes.get(shard).copied().unwrap_or(0) };
         table.add_row(row![shard, format_node(*from), format_node(*to), format_bytes(bytes)]);
         total += bytes;
     }

@@ -151,7 +151,8 @@ mod tests {
         assert_eq!(format(&node), "draining, disk almost full");
         node.status = Some(StatusResponse::default());
         assert_eq!(format(&node), "draining");
-        (node.returning, node.status) = (true, None);
+        node.returning = true;
+        node.status = None;
         assert_eq!(format(&node), "draining, replicas of its lost disk are being removed");
     }
 

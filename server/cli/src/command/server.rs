@@ -76,10 +76,7 @@ pub(super) fn start_error(
     is_configuration_error: bool,
 ) -> CommandError {
     let message = format!("cannot start the {server}: {error}");
-    match is_configuration_error {
-        true => CommandError::usage(message),
-        false => CommandError::new(message),
-    }
+    if is_configuration_error { CommandError::usage(message) } else { CommandError::new(message) }
 }
 
 /// Which servers a command runs. This decides which flag sets the address of a listener.

@@ -7,7 +7,7 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, value_parser};
 use serde::Serialize;
 use serde_json::{Map, Value};
-use switchboard_process::config::{Field, Settings, ValueKind, variable_name};
+use switchboard_process::config::{Field, Settings, TimeUnit, ValueKind, variable_name};
 
 /// A setting or a section, as one configuration has it.
 #[derive(Debug)]
@@ -79,6 +79,10 @@ impl Setting {
         let name = leak(self.declaration.name.to_uppercase());
         let (arg, value_name) = match self.declaration.kind {
             ValueKind::Switch => return Some(arg.action(ArgAction::SetTrue)),
+            ValueKind::Integer(_) if let Some(unit) = TimeUnit::of_key(&self.key) => {
+                let parse = move |text: &str| unit.parse_whole::<u64>(text);
+                return Some(arg.value_parser(parse).value_name("TIME"));
+            }
             ValueKind::Integer(max) => (arg.value_parser(value_parser!(u64).range(0..=max)), "N"),
             ValueKind::Address => (arg.value_parser(value_parser!(SocketAddr)), "A"),
             ValueKind::Path => (arg.value_parser(NonEmptyStringValueParser::new()), "FILE"),
@@ -140,8 +144,12 @@ fn add_flags(command: Command, settings: &[Setting]) -> Command {
             default if default.is_empty() => default,
             default => format!(" [default: {default}]"),
         };
+        let mut help = setting.help(settings);
+        if TimeUnit::of_key(&setting.key).is_some() {
+            help += ". Also takes a unit, such as 90s";
+        }
         let variable = variable_name(&setting.key);
-        Some(flag.help(format!("{}{default} [env: {variable}]", setting.help(settings))))
+        Some(flag.help(format!("{help}{default} [env: {variable}]")))
     }))
 }
 
@@ -188,6 +196,7 @@ impl<C: Settings + Default + Serialize> FromArgMatches for SettingFlags<C> {
 mod tests {
     use serde_json::json;
     use switchboard_chat::ChatConfig;
+    use switchboard_process::config::ConfigSources;
     use switchboard_store::StoreConfig;
 
     use super::*;
@@ -208,6 +217,24 @@ mod tests {
             "insecure": true,
         });
         assert_eq!(values, expected);
+    }
+
+    #[test]
+    fn a_duration_with_a_unit_works_as_a_flag_as_a_variable_and_in_a_file() {
+        let matches = command::<StoreConfig>().get_matches_from(["--replace-after-ms", "1h"]);
+        let flags = SettingFlags::<StoreConfig>::from_arg_matches(&matches).unwrap().values;
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("store.toml");
+        std::fs::write(&file, "data = \"1h\"\n[limits]\nttl_ms_max = \"7d\"\n").unwrap();
+        let variables = [("SWITCHBOARD_LEASE_MS".to_owned(), "20s".to_owned())];
+        let sources = ConfigSources::new().file(Some(&file)).environment(variables);
+
+        let config: StoreConfig = sources.flags(&flags).unwrap().load().unwrap();
+
+        assert_eq!(config.replace_after_ms, 3_600_000);
+        assert_eq!(config.lease_ms, 20_000);
+        assert_eq!(config.limits.ttl_ms_max, 604_800_000);
+        assert_eq!(config.data.to_str(), Some("1h"), "only durations are converted");
     }
 
     #[test]

@@ -18,8 +18,8 @@ use super::settings::SettingFlags;
 /// Run a store node: values, durable mailboxes, the session directory, and the registry of gateways
 /// and chats
 ///
-/// Without --single, a new node waits until `switchboard cluster init` or `switchboard node add`
-/// makes it a member of a cluster.
+/// With --single or --peers, a new node creates a cluster. Otherwise it waits until `switchboard
+/// cluster init` or `switchboard node add` makes it a member of one.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard store --single --data ./store-data

@@ -5,7 +5,8 @@ use std::path::Path;
 use switchboard_engine::{DirectoryKind, FetchError, Options, Store, StoreOpenError};
 use switchboard_output::CommandError;
 
-use crate::limits::OUTDATED_SNAPSHOTS_MAX;
+/// How often a command opens the snapshot of an embedded store, while its writer keeps reusing the files.
+const OUTDATED_SNAPSHOTS_MAX: u32 = 10;
 
 /// Why a snapshot was not read.
 pub(crate) enum SnapshotReadError {

@@ -9,6 +9,7 @@ use serde::Serialize;
 use switchboard_gateway::{SigningKey, TokenRequest};
 use switchboard_output::format::parse_user;
 use switchboard_output::{CommandError, OutputFormat, print_line, row};
+use switchboard_process::config::TimeUnit;
 
 /// Mint login tokens, as your back end does, and create keys that sign them
 #[derive(Debug, Subcommand)]
@@ -35,7 +36,7 @@ pub(crate) struct TokenMintArgs {
     /// Device that may log in [default: all devices of the user]
     #[arg(long, value_name = "DEV", value_parser = clap::value_parser!(u16).range(1..))]
     device: Option<u16>,
-    /// How long the token is valid: a number with s, m, h or d; at most 30d
+    /// How long the token is valid, in seconds or with a unit; at most 30d
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_lifetime)]
     ttl: Duration,
     /// Private key in PEM for EdDSA, ES256 or RS256, or the secret of --auth-secret-file for HS256
@@ -101,15 +102,12 @@ impl TokenKeyArgs {
     }
 }
 
-/// Parses a lifetime such as `90s`, `15m`, `1h` or `7d`.
-pub(super) fn parse_lifetime(text: &str) -> Result<Duration, String> {
-    let units = [('s', 1), ('m', 60), ('h', 3_600), ('d', 86_400)];
-    let seconds = units.iter().find_map(|(unit, seconds)| {
-        let count: u64 = text.strip_suffix(*unit)?.parse().ok()?;
-        count.checked_mul(*seconds)
-    });
-    let seconds = seconds.filter(|seconds| *seconds > 0);
-    seconds.map(Duration::from_secs).ok_or_else(|| "must be like 90s, 15m, 1h or 7d".to_owned())
+/// Parses the lifetime of a token, whose times have whole seconds.
+fn parse_lifetime(text: &str) -> Result<Duration, String> {
+    match TimeUnit::Seconds.parse_whole(text)? {
+        0 => Err("must be at least 1s".to_owned()),
+        seconds => Ok(Duration::from_secs(seconds)),
+    }
 }
 
 #[cfg(test)]
@@ -117,10 +115,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_life_of_a_token_has_a_unit() {
+    fn the_life_of_a_token_has_whole_seconds() {
+        assert_eq!(parse_lifetime("90"), Ok(Duration::from_secs(90)));
         assert_eq!(parse_lifetime("90s"), Ok(Duration::from_secs(90)));
         assert_eq!(parse_lifetime("7d"), Ok(Duration::from_secs(604_800)));
-        for invalid in ["", "h", "1", "0s", "-1h", "1w", "99999999999999999999d"] {
+        for invalid in ["", "h", "500ms", "0s", "-1h", "1w", "99999999999999999999d"] {
             assert!(parse_lifetime(invalid).is_err(), "{invalid}");
         }
     }

@@ -22,7 +22,7 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use clap::Args;
-use switchboard_loadgen::options::number;
+use switchboard_loadgen::options::seconds_between;
 use switchboard_output::{CommandError, OutputFormat};
 
 use super::store_client::StoreArgs;
@@ -42,8 +42,8 @@ Keys: n, s, g, m or Tab select a part, arrows and PgUp, PgDn scroll, space pause
 A node that does not answer is dimmed and keeps its last figures. If standard output is not a
 terminal, one sample is printed. A single sample has no rate of log entries.")]
 pub(crate) struct TopCommand {
-    /// Seconds between samples, from 0.1 to 3600
-    #[arg(long, value_name = "SECONDS", default_value_t = 1.0, value_parser = parse_interval)]
+    /// Time between samples, in seconds or with a unit; from 0.1 to 3600
+    #[arg(long, value_name = "TIME", default_value_t = 1.0, value_parser = parse_interval)]
     interval: f64,
     /// Print one sample and exit
     #[arg(long)]
@@ -74,7 +74,7 @@ impl TopCommand {
 
 fn parse_interval(text: &str) -> Result<f64, String> {
     let (min, max) = INTERVAL_SECONDS;
-    number(min, max)(text)
+    seconds_between(min, max)(text)
 }
 
 #[cfg(test)]

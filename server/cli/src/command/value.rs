@@ -21,11 +21,11 @@ use switchboard_output::format::{encode_base64, format_time, format_user, parse_
 use switchboard_output::{
     CommandError, ErrorContext as _, OutputFormat, print_json_line, print_line, row, table,
 };
+use switchboard_process::config::TimeUnit;
 use switchboard_sdk::Client;
 
 use self::import::ValueImportArgs;
 use super::store_client::StoreArgs;
-use super::token::parse_lifetime;
 
 const DATA_KEYS: [&str; 2] = ["text", "data_base64"];
 
@@ -48,6 +48,7 @@ pub(crate) enum ValueCommand {
         source: ValueSourceArgs,
     },
     /// Create or replace a value
+    #[command(alias = "set")]
     #[command(after_help = "Examples:
   switchboard value put greeting hello --ttl 1h
   switchboard value put avatar --user alice < avatar.png
@@ -58,8 +59,8 @@ pub(crate) enum ValueCommand {
         /// Up to 1.5 MiB [default: standard input]
         #[arg(allow_negative_numbers = true)]
         value: Option<String>,
-        /// Time until the value expires, such as 90s, 15m, 1h or 7d [default: never]
-        #[arg(long, value_name = "TIME", value_parser = parse_lifetime)]
+        /// Time until the value expires, in seconds or with a unit, such as 15m [default: never]
+        #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
         ttl: Option<Duration>,
         /// Fail unless the value has this version; with 0, unless it is missing
         #[arg(long, value_name = "N")]
@@ -68,6 +69,7 @@ pub(crate) enum ValueCommand {
         scope: ValueScopeArgs,
     },
     /// Delete a value, or all values of a user in one namespace
+    #[command(alias = "del")]
     #[command(after_help = "Examples:
   switchboard value delete greeting
   switchboard value delete --all --user alice --namespace logins")]
@@ -176,6 +178,14 @@ impl ValueCommand {
             Self::Import(import) => Box::pin(import.run(output)).await,
         }
     }
+}
+
+fn parse_ttl(text: &str) -> Result<Duration, String> {
+    let milliseconds = (TimeUnit::Seconds.parse(text)? * 1_000.0).round();
+    if milliseconds < 1.0 {
+        return Err("must be at least 1ms; a value without --ttl never expires".to_owned());
+    }
+    Ok(Duration::from_millis(milliseconds as u64))
 }
 
 fn read_input() -> Result<Vec<u8>, CommandError> {

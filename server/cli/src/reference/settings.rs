@@ -1,4 +1,4 @@
-//! The pages of settings. Each setting is described on one page, and the others link to it.
+//! The page of settings. A setting that several commands have is described once.
 
 use serde_json::Value;
 use switchboard_process::config::{Config, ConfigSources, Settings, ValueKind, variable_name};
@@ -7,16 +7,28 @@ use switchboard_process::shared_settings::SharedSettings;
 use super::{paragraph, table};
 use crate::command::settings::{Setting, list_settings};
 
-/// The name of the page of [`SharedSettings`].
+/// The name of the configuration that has the [`SharedSettings`].
 const SHARED: &str = "shared";
+
+const INTRODUCTION: &str = "# Settings
+
+Each setting is a key in the TOML file of `--config`, and an environment variable. Some also have a flag.
+A flag overrides the variable, and the variable overrides the file.
+
+The variable is `SWITCHBOARD_` and the key in capitals. Two underscores follow the name of a section:
+`ttl_ms_max` in `[limits]` is `SWITCHBOARD_LIMITS__TTL_MS_MAX`.
+
+A duration is a number in the unit that its key names, or a text such as `\"90s\"` or `\"1h30m\"`.
+The units of a text are `ms`, `s`, `m`, `h` and `d`.
+";
 
 const BYTE_UNITS: &[(u64, &str)] = &[(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
 const MS_UNITS: &[(u64, &str)] = &[(86_400_000, "days"), (60_000, "min"), (1_000, "s")];
 
 /// The settings of a command, or the shared ones.
 pub(super) struct Configuration {
-    /// The name of the command, and of its page.
-    pub(super) name: &'static str,
+    /// The name of the command, or [`SHARED`].
+    name: &'static str,
     pub(super) settings: Vec<Setting>,
 }
 
@@ -43,10 +55,10 @@ impl Configuration {
         self.settings.iter().filter(is_same).find(|it| it.key == other.key)
     }
 
-    fn title(&self) -> String {
+    fn link(&self) -> String {
         match self.name {
-            SHARED => "shared settings".to_owned(),
-            name => format!("settings of `{name}`"),
+            SHARED => "the [shared settings](#shared-settings)".to_owned(),
+            name => format!("the [settings of `{name}`](#{name})"),
         }
     }
 }
@@ -60,7 +72,7 @@ fn split_key(setting: &Setting) -> (&str, &str) {
     setting.key.rsplit_once('.').unwrap_or(("", &setting.key))
 }
 
-/// Returns the settings that the page of `configuration` describes: those that no configuration
+/// Returns the settings that are described under `configuration`: those that no configuration
 /// before it in `all` has.
 fn described<'a>(configuration: &'a Configuration, all: &[Configuration]) -> Vec<&'a Setting> {
     let earlier = || all.iter().take_while(|it| it.name != configuration.name);
@@ -68,69 +80,63 @@ fn described<'a>(configuration: &'a Configuration, all: &[Configuration]) -> Vec
     configuration.settings.iter().filter(is_new).collect()
 }
 
-pub(super) fn page(configuration: &Configuration, all: &[Configuration]) -> String {
-    let mut page = format!(
-        "# S{}\n\nEach setting is a key in the TOML file of `--config`, and an environment \
-         variable. Some also have a flag.\n[Configuration](../operations/configure.md) says which \
-         source wins.\n",
-        &configuration.title()[1..]
-    );
-    page += &links(configuration, all);
-    let settings = described(configuration, all);
-    let section_table = |section: &str| {
-        let keys = settings.iter().filter(|it| !is_section(it) && split_key(it).0 == section);
-        let rows: Vec<_> = keys.map(|setting| row(setting, all)).collect();
-        table(["key, flag and variable", "default", "meaning"], &rows)
-    };
-    page += &section_table("");
-    for section in settings.iter().filter(|setting| is_section(setting)) {
-        page += &format!("\n## `[{}]`\n\n{}\n", section.key, description(section, all));
-        page += &section_table(&section.key);
+pub(super) fn page(all: &[Configuration]) -> String {
+    let mut page = INTRODUCTION.to_owned();
+    for configuration in all {
+        if configuration.name == SHARED {
+            page += "\n## Shared settings\n";
+        } else {
+            page += &format!("\n## `{}`\n", configuration.name);
+            page += &list_inherited(configuration, all);
+        }
+        let settings = described(configuration, all);
+        page += &section_table("", &settings, all);
+        for section in settings.iter().filter(|setting| is_section(setting)) {
+            page += &format!("\n### `[{}]`\n\n{}\n", section.key, description(section, all));
+            page += &section_table(&section.key, &settings, all);
+        }
     }
     page
 }
 
-/// Links to the other pages that apply to a command. The shared page links to the commands.
-fn links(configuration: &Configuration, all: &[Configuration]) -> String {
-    let exceptions = |command: &Configuration, page: &Configuration| {
-        let settings = described(page, all);
-        let is_missing = |key: &str| command.settings.iter().all(|it| it.key != key);
-        let missing = settings.iter().map(|it| it.key.as_str()).filter(|key| is_missing(key));
-        match missing.collect::<Vec<_>>().join("`, `") {
-            missing if missing.is_empty() => missing,
-            missing => format!(", except `{missing}`"),
+/// The table of the settings in `section`, which is empty for the top level.
+fn section_table(section: &str, settings: &[&Setting], all: &[Configuration]) -> String {
+    let mut rows = Vec::new();
+    for setting in settings {
+        if !is_section(setting) && split_key(setting).0 == section {
+            rows.push(row(setting, all));
         }
-    };
-    let others = all.iter().filter(|other| other.name != configuration.name);
-    if configuration.name == SHARED {
-        let item = |it: &Configuration| {
-            format!("- [`{0}`]({0}.md){1}\n", it.name, exceptions(it, configuration))
-        };
-        return format!("\nThese commands have them:\n\n{}", others.map(item).collect::<String>());
     }
-    let applies = |page: &&Configuration| {
-        described(page, all).iter().any(|setting| configuration.find(setting).is_some())
-    };
-    let item = |page: &Configuration| {
-        format!("- the [{}]({}.md){}\n", page.title(), page.name, exceptions(configuration, page))
-    };
-    let items: String = others.filter(applies).map(item).collect();
-    format!(
-        "\n[`{0}`](commands.md#{0}) has the settings below, and:\n\n{items}",
-        configuration.name
-    )
+    table(["key and flag", "default", "meaning"], &rows)
+}
+
+/// Lists the settings of `command` that are described under an earlier heading.
+fn list_inherited(command: &Configuration, all: &[Configuration]) -> String {
+    let mut list = format!("\n`switchboard {}` has the settings below, and:\n\n", command.name);
+    for earlier in all.iter().take_while(|it| it.name != command.name) {
+        let settings = described(earlier, all);
+        if settings.iter().all(|setting| command.find(setting).is_none()) {
+            continue;
+        }
+        let mut missing: Vec<&str> = settings.iter().map(|it| it.key.as_str()).collect();
+        missing.retain(|key| command.settings.iter().all(|it| it.key != *key));
+        list += &format!("- {}", earlier.link());
+        if !missing.is_empty() {
+            list += &format!(", except `{}`", missing.join("`, `"));
+        }
+        list += "\n";
+    }
+    list
 }
 
 fn row(setting: &Setting, all: &[Configuration]) -> [String; 3] {
     let mut names = format!("**`{}`**", split_key(setting).1);
     if let Some(flag) = setting.flag() {
         let aliases = flag.get_visible_aliases().unwrap_or_default();
-        let value = flag.get_value_names().map(|names| format!(" <{}>", names[0]));
         for long in flag.get_long().into_iter().chain(aliases) {
-            names += &format!("<br>`--{long}{}`", value.as_deref().unwrap_or_default());
+            names += &format!("<br>`--{long}`");
         }
     }
-    names += &format!("<br>`{}`", variable_name(&setting.key));
     let defaults = group_by_command(setting, all, |it| format_default(&it.key, &it.default));
     let default = match &defaults[..] {
         [(default, _)] => default.clone(),

@@ -173,7 +173,7 @@ fn summarize(messages: &[FriendMessage]) -> FriendLatencies {
     FriendLatencies {
         messages: messages.len(),
         accepted_ms: summary(|it| it.accepted_us),
-        delivered_ms: summary(|it| it.delivered_us.filter(|_| it.is_recipient_online)),
+        delivered_ms: summary(|it| if it.is_recipient_online { it.delivered_us } else { None }),
     }
 }
 

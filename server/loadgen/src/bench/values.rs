@@ -4,22 +4,29 @@ mod connection;
 mod requests;
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use clap::Args;
 use futures::future::LocalBoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde::Serialize;
+use switchboard_process::redis_protocol::RedisTransport;
 
 use self::connection::VisitorError;
 pub use self::requests::ValuesLoad;
 use self::requests::{SESSION_BYTES, VisitorGroup, WebTraffic};
-use crate::limits::{
-    VALUES_EXTRA_TTL, VALUES_SETUP_IN_FLIGHT_MAX, VALUES_SETUP_TIMEOUT, VALUES_USERS_MAX,
-};
 use crate::load::{LoadPlan, LoadReport, LoadSettings, run_load};
 use crate::options::number;
-use crate::redis_protocol::RedisTransport;
 use crate::{LoadError, ReportRows, RunReport, join_faults};
+
+/// Maximum number of users of `bench values`: their set-up must end within [`VALUES_EXTRA_TTL`].
+const VALUES_USERS_MAX: u64 = 100_000;
+/// Users whose keys `bench values` creates at the same time.
+const VALUES_SETUP_IN_FLIGHT_MAX: usize = 100;
+/// How long `bench values` waits for a reply before and after the load.
+const VALUES_SETUP_TIMEOUT: Duration = Duration::from_secs(30);
+/// The lifetime of a key of `bench values` is the length of the run plus this time.
+const VALUES_EXTRA_TTL: Duration = Duration::from_secs(600);
 
 /// The requests of `bench values`.
 #[derive(Debug, Clone, Copy, Args)]

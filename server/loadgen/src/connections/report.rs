@@ -79,7 +79,10 @@ impl MemoryReport {
     }
 
     pub(super) fn kernel_bytes_per_connection(&self, connections: usize) -> Option<f64> {
-        self.kernel_bytes.filter(|_| connections > 0).map(|bytes| bytes as f64 / connections as f64)
+        if connections == 0 {
+            return None;
+        }
+        Some(self.kernel_bytes? as f64 / connections as f64)
     }
 }
 

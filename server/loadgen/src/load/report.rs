@@ -208,7 +208,9 @@ impl RunReport for LoadReport {
         if let Some(sent) = &self.sent_ms {
             row("until accepted, ms", sent.to_string());
         }
-        if let Some(taken) = self.taken_ms.as_ref().filter(|_| self.sent_again > Some(0)) {
+        if let Some(taken) = &self.taken_ms
+            && self.sent_again > Some(0)
+        {
             row("until accepted, from the last attempt, ms", taken.to_string());
         }
         if let Some(repeated) = self.sent_again.filter(|repeated| *repeated > 0) {

@@ -34,16 +34,16 @@ pub(crate) trait LoadTarget: Send + Sync + 'static {
 /// Length and shape of a run.
 #[derive(Debug, Clone, Args)]
 pub struct LoadPlan {
-    /// How long to measure, in seconds
+    /// How long to measure, in seconds or with a unit
     #[arg(
         long = "seconds",
-        value_name = "S",
+        value_name = "TIME",
         default_value = "10",
         value_parser = parse_measured_time
     )]
     pub measured: Duration,
-    /// How long to run before measuring, in seconds
-    #[arg(long, value_name = "S", default_value = "2", value_parser = seconds)]
+    /// How long to run before measuring, in seconds or with a unit
+    #[arg(long, value_name = "TIME", default_value = "2", value_parser = seconds)]
     pub warmup: Duration,
     /// Offer this many items per second, however slow the answers are; latency is measured from the
     /// time at which a call was due. Without this option, each call waits for the answer to the

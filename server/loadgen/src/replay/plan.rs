@@ -23,14 +23,14 @@ pub struct PlanOptions {
     /// Factor by which pauses are shortened
     #[arg(long, value_name = "X", default_value = "12", value_parser = number(0.01, 1e6))]
     pub speedup: f64,
-    /// Longest pause between two messages, in seconds, before --speedup shortens it
-    #[arg(long, value_name = "S", default_value = "2", value_parser = seconds)]
+    /// Longest pause between two messages before --speedup shortens it, in seconds or with a unit
+    #[arg(long, value_name = "TIME", default_value = "2", value_parser = seconds)]
     pub pause_max: Duration,
     /// Share of the time that each user is offline
     #[arg(long, value_name = "F", default_value = "0.3", value_parser = number(0.0, 0.9))]
     pub offline_fraction: f64,
-    /// Mean length of an offline period, in seconds; lengths are random
-    #[arg(long, value_name = "S", default_value = "4", value_parser = seconds)]
+    /// Mean length of an offline period, in seconds or with a unit; lengths are random
+    #[arg(long, value_name = "TIME", default_value = "4", value_parser = seconds)]
     pub offline_mean: Duration,
     /// Seed of all random choices
     #[arg(long, value_name = "N", default_value_t = 1)]

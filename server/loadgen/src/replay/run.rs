@@ -50,9 +50,9 @@ pub struct ReplayOptions {
     /// Maximum number of unacknowledged deliveries to each device; 0: the default of the gateway
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub window: u32,
-    /// Fail if deliveries are still missing this many seconds after the last message was sent, or
-    /// if no message or receipt arrives for this time
-    #[arg(long, value_name = "S", default_value = "90", value_parser = seconds)]
+    /// Fail if deliveries are still missing this long after the last message was sent, or if no
+    /// message or receipt arrives for this long, in seconds or with a unit
+    #[arg(long, value_name = "TIME", default_value = "90", value_parser = seconds)]
     pub drain_timeout: Duration,
     /// Fail if no message was repeated. Use this flag when processes are killed during the replay:
     /// without a repeat, no message was in flight when a process was killed

@@ -119,9 +119,10 @@ impl Crowd {
         }
         let workers = self.workers();
         let all_prepared = |status: CrowdStatus| status.workers_prepared == workers;
-        match self.wait_until(ANNOUNCEMENT_TIMEOUT, all_prepared, |_| {}).await? {
-            true => Ok(()),
-            false => Err(LoadError::WorkerUnresponsive),
+        if self.wait_until(ANNOUNCEMENT_TIMEOUT, all_prepared, |_| {}).await? {
+            Ok(())
+        } else {
+            Err(LoadError::WorkerUnresponsive)
         }
     }
 

@@ -114,7 +114,7 @@ fn find_listening_inodes(table: &str, ports: &BTreeSet<u16>) -> Vec<String> {
         let (_, port) = fields.get(1)?.rsplit_once(':')?;
         let port = u16::from_str_radix(port, 16).ok()?;
         let is_match = *fields.get(3)? == SOCKET_STATE_LISTEN && ports.contains(&port);
-        Some((*fields.get(9)?).to_owned()).filter(|_| is_match)
+        if is_match { Some((*fields.get(9)?).to_owned()) } else { None }
     };
     table.lines().filter_map(inode).collect()
 }

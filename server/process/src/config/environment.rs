@@ -129,7 +129,7 @@ fn parse_list(text: &str) -> Vec<String> {
 }
 
 /// Removes quotes, which `docker run --env-file` passes on as part of a value.
-fn unquote(text: &str) -> &str {
+pub(super) fn unquote(text: &str) -> &str {
     let text = text.trim();
     let inner = |quote| text.strip_prefix(quote)?.strip_suffix(quote);
     inner('"').or_else(|| inner('\'')).unwrap_or(text)

@@ -35,3 +35,16 @@ fn the_redis_protocol_is_not_served_in_plain_text_beyond_loopback() {
     assert_eq!(refused.status.code(), Some(2));
     assert!(text(&refused.stderr).contains("tls_resp_cert"), "{}", text(&refused.stderr));
 }
+
+#[test]
+fn a_split_and_a_purge_say_that_they_cannot_be_undone() {
+    let data = tempfile::tempdir().unwrap();
+    let dev = DevServer::start_with(data.path(), &[]);
+    let gateway = dev.address("gateway-tcp");
+    run_successfully(format!("device --as alice --gateway {gateway} send bob hi").split(' '));
+    for line in ["mailbox purge bob --reason test", "shard split --to 2 --dry-run"] {
+        let output = run(format!("{line} --store {}", dev.address("store-grpc")).split(' '));
+        let errors = text(&output.stderr);
+        assert!(output.status.success() && errors.contains("cannot be undone"), "{line}: {errors}");
+    }
+}

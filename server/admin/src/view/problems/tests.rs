@@ -96,12 +96,12 @@ fn an_empty_node_is_to_be_filled_or_removed_once_nothing_moves() {
 }
 
 #[test]
-fn no_split_is_advised_for_the_replacement_of_a_failed_node() {
+fn no_split_is_advised_for_a_spare_node() {
     let mut view = ClusterView::for_test(4);
     view.shards.truncate(1);
     let advises_split =
-        |view: &ClusterView| problems(view).iter().any(|it| it.contains("too few shards"));
-    assert!(advises_split(&view));
+        |view: &ClusterView| find_problems(view).iter().any(|it| it.remedy.contains("split"));
+    assert!(!advises_split(&view));
     view.lose_node(2);
     assert!(!advises_split(&view));
 }

@@ -7,9 +7,9 @@ use switchboard_import::redis_client::{PASSWORD_VARIABLE, RedisAddress, RedisCon
 use switchboard_loadgen::bench::{ValuesOptions, bench_values};
 use switchboard_loadgen::limits::LOAD_CONNECTIONS_MAX;
 use switchboard_loadgen::options::number;
-use switchboard_loadgen::redis_protocol::{RedisReply, RedisTransport};
 use switchboard_loadgen::usage::processes::listening_on;
 use switchboard_output::{CommandError, OutputFormat};
+use switchboard_process::redis_protocol::{RedisReply, RedisTransport};
 
 use super::args::LoadArgs;
 use super::{load_error, write_and_print_report};

@@ -6,12 +6,12 @@ use clap::Args;
 use switchboard_output::{CommandError, ErrorContext as _, OutputFormat, table};
 use switchboard_process::tls::{CertificateAuthority, CertificateRequest};
 
-use super::WrittenCertificate;
+use super::{WrittenCertificate, parse_days};
 
 /// Renew all certificates of a folder, each with its name, roles, hosts and days
 ///
-/// Then copy each certificate and its key to their machine. Servers load them within 10 seconds, and
-/// open connections continue.
+/// Then copy each certificate and its key to their machine. Servers load them within 10 seconds. A
+/// connection that was opened with an old certificate ends when that certificate expires.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard cert renew --dir sessions       the --out of `cluster prepare`
@@ -21,7 +21,7 @@ pub(crate) struct CertRenewArgs {
     #[arg(long, value_name = "DIR", default_value = "certs")]
     dir: PathBuf,
     /// Days for which the certificates are valid [default: as many as before]
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=36_500))]
+    #[arg(long, value_parser = parse_days)]
     days: Option<u32>,
 }
 

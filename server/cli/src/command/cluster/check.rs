@@ -13,7 +13,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use comfy_table::Table;
 use switchboard_loadgen::cluster_check::{CheckSpeed, CheckedLoad, check_load};
-use switchboard_loadgen::options::number;
+use switchboard_loadgen::options::seconds_between;
 use switchboard_output::{CommandError, OutputFormat, object, row, table};
 
 use self::findings::find_problems;
@@ -56,8 +56,8 @@ pub(crate) struct ClusterCheckPerfArgs {
     /// Generate as much load as possible
     #[arg(long)]
     full: bool,
-    /// How long to generate each kind of load, in seconds
-    #[arg(long, value_name = "S", default_value_t = 5.0, value_parser = number(0.1, SECONDS_MAX))]
+    /// How long to generate each kind of load, in seconds or with a unit
+    #[arg(long, value_name = "TIME", default_value_t = 5.0, value_parser = seconds_between(0.1, SECONDS_MAX))]
     seconds: f64,
     #[command(flatten)]
     store: StoreArgs,
@@ -73,9 +73,10 @@ impl CheckCommand {
 impl ClusterCheckPerfArgs {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect_to_majority().await?;
-        let speed = match self.full {
-            true => CheckSpeed::Full,
-            false => CheckSpeed::Rate { items_per_second: self.rate },
+        let speed = if self.full {
+            CheckSpeed::Full
+        } else {
+            CheckSpeed::Rate { items_per_second: self.rate }
         };
         eprintln!(
             "measuring disks and network, then claims, look-ups and messages at {speed} for {} s \

@@ -40,7 +40,7 @@ struct ClusterStatus {
 }
 
 impl ClusterStatusArgs {
-    pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
+    pub(crate) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect_to_majority().await?;
         let view = poll_once(&client).await.to_view().map_err(CommandError::new)?;
         let status = ClusterStatus::new(&view);

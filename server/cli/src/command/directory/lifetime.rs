@@ -2,12 +2,14 @@
 
 use std::io::{self, IsTerminal as _};
 use std::os::unix::process::parent_id;
+use std::time::Duration;
 
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use crate::limits::PARENT_POLL_INTERVAL;
+/// How often `directory` checks that its parent process lives.
+const PARENT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns a token that is cancelled at SIGTERM, and when the parent process has died.
 ///

@@ -8,6 +8,7 @@ use switchboard_api::v1::{
     DrainRequest, DrainResponse, drain_service_client::DrainServiceClient, register_request::Kind,
 };
 use switchboard_output::{CommandError, ErrorContext, OutputFormat, object, progress_style, row};
+use switchboard_process::config::TimeUnit;
 use switchboard_sdk::{Client, Credentials};
 use tokio::time::timeout;
 use tonic::{Response, Streaming};
@@ -32,8 +33,8 @@ pub(crate) struct GatewayDrainArgs {
     /// Devices to redirect per second [default: 1000]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
     rate: Option<u32>,
-    /// Abort the drain if it takes longer than this, in seconds
-    #[arg(long, value_name = "S")]
+    /// Abort the drain if it takes longer than this, in seconds or with a unit
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| TimeUnit::Seconds.parse_whole::<u64>(text))]
     wait: Option<u64>,
     #[command(flatten)]
     store: StoreArgs,

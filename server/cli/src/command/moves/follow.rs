@@ -3,6 +3,7 @@
 //! The work does not depend on the command. The command polls any node, so it survives the restart of one.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use switchboard_api::v1::{self, list_nodes_response::Node};
 use switchboard_output::CommandError;
@@ -11,9 +12,16 @@ use tokio::time::{Instant, sleep};
 
 use super::{PlannedMove, containing_shard, progress::MoveProgress};
 use crate::command::store_client::wait_for_ctrl_c;
-use crate::limits::{
-    MOVES_BLOCKED_TIMEOUT, MOVES_NO_ANSWER_TIMEOUT, MOVES_POLL_INTERVAL, MOVES_UNLISTED_POLLS_MAX,
-};
+use crate::limits::MOVES_POLL_INTERVAL;
+
+/// A command that follows moves gives up if no node answers for this long.
+const MOVES_NO_ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+/// The command also gives up if nothing moves for this long, while the controller names an obstacle.
+const MOVES_BLOCKED_TIMEOUT: Duration = Duration::from_secs(30);
+/// A move counts as undone if its replica has not moved, and the move is missing from more than
+/// this many polls in a row. One poll is not enough, because nodes learn at different times that a
+/// move has ended and where the replica is.
+const MOVES_UNLISTED_POLLS_MAX: u32 = 4;
 
 /// What a command waits for.
 #[derive(Clone, Copy)]

@@ -67,11 +67,10 @@ fn to_json_and_row(compared: Shard) -> (impl Serialize, [String; 3]) {
 
 fn format_replica(replica: &Replica) -> String {
     let Replica { node_id, unreachable, index, hash } = replica;
-    match unreachable {
-        true => format!("{node_id} unreachable"),
-        false => {
-            let hash: String = hash.chars().take(HASH_CHARS_SHOWN).collect();
-            format!("{node_id}@{index} {hash}")
-        }
+    if *unreachable {
+        format!("{node_id} unreachable")
+    } else {
+        let hash: String = hash.chars().take(HASH_CHARS_SHOWN).collect();
+        format!("{node_id}@{index} {hash}")
     }
 }

@@ -44,9 +44,12 @@ fn to_json_and_row(listed: Shard, moves: &[v1::MoveInfo]) -> (impl Serialize + u
         listed;
     let mut statuses = moves.iter().map(MoveStatus::from);
     let current_move = statuses.find(|status| status.replica.shard == shard);
-    let replica_texts = replicas.iter().map(|replica| match replica.reachable {
-        true => format!("{}@{}", replica.node_id, replica.applied_index),
-        false => format!("{} unreachable", replica.node_id),
+    let replica_texts = replicas.iter().map(|replica| {
+        if replica.reachable {
+            format!("{}@{}", replica.node_id, replica.applied_index)
+        } else {
+            format!("{} unreachable", replica.node_id)
+        }
     });
     let row = row![
         shard,

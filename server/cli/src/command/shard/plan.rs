@@ -19,7 +19,9 @@ use crate::command::moves::{
     EndedMoves, MoveProgress, PlacementGoal, PlannedMove, build_move_table, shard_bytes,
 };
 use crate::command::store_client::StoreArgs;
-use crate::limits::PLAN_BYTES_MAX;
+
+/// Maximum size of a plan file for `shard apply`: enough for tens of thousands of moves.
+const PLAN_BYTES_MAX: u64 = 1 << 20;
 
 /// Plan moves that add missing replicas, balance the cluster and empty drained nodes, without
 /// executing them

@@ -21,9 +21,11 @@ use crate::command::moves::{
 };
 use crate::command::node::count_replicas;
 use crate::command::store_client::{StoreArgs, wait_for_ctrl_c};
-use crate::limits::{LEADER_BALANCE_TIMEOUT, MOVES_POLL_INTERVAL};
+use crate::limits::MOVES_POLL_INTERVAL;
 
 const REPEAT_HELP: &str = "repeat `switchboard shard rebalance` to go on";
+/// How long `shard rebalance` waits for the cluster to spread its leaders after the last move.
+const LEADER_BALANCE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Make missing copies, remove surplus ones, empty drained nodes, and even out replicas, zones and leaders
 #[derive(Debug, Args)]

@@ -16,15 +16,17 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 const RESUME_HELP: &str =
     "the split continues: `switchboard shard split` waits for it, and `--abort` ends it early";
 
-/// Double the shards of a running cluster, once or several times, and wait for the end
+/// Double the shards of a running cluster, once or several times; this cannot be undone
+///
+/// Shards cannot be merged again, and --abort only ends a split early. The command waits for the end
+/// of the split.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard shard split --to 64 --dry-run
   switchboard shard split --to 64
   switchboard shard split --abort
 
-Without --to and --abort, the command waits for a split that is running. Shards cannot be merged
-again.")]
+Without --to and --abort, the command waits for a split that is running.")]
 pub(crate) struct ShardSplitArgs {
     /// Number of shards at the end, a power of two
     #[arg(long, value_name = "N")]
@@ -62,12 +64,17 @@ impl ShardSplitArgs {
                 loss.divided_count, loss.refused_count
             ));
         }
-        if let Some(waits) = first.loss.zip(self.to).and_then(|(loss, to)| explain_waits(loss, to))
+        if let Some(loss) = first.loss
+            && let Some(to) = self.to
+            && let Some(waits) = explain_waits(loss, to)
         {
             telemetry::print(&waits);
         }
-        if let Some(to) = self.to.filter(|_| self.dry_run) {
-            return print_plan(&client, to, output).await;
+        if let Some(to) = self.to {
+            telemetry::print("a split cannot be undone: shards cannot be merged again");
+            if self.dry_run {
+                return print_plan(&client, to, output).await;
+            }
         }
         let interrupted = CommandError::new("interrupted").with_help(RESUME_HELP);
         let shards = tokio::select! {
@@ -136,7 +143,10 @@ async fn wait_for_end(client: &Client, mut progress: SplitProgress) -> Result<u3
         }
         tokio::time::sleep(POLL_PAUSE).await;
         match client.split_progress().await {
-            Ok(latest) => (progress, answered_at) = (latest, Instant::now()),
+            Ok(latest) => {
+                progress = latest;
+                answered_at = Instant::now();
+            }
             Err(error) if error.is_rejected() || answered_at.elapsed() > SILENCE_MAX => {
                 return Err(CommandError::from(error).with_help(RESUME_HELP));
             }

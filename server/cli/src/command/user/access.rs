@@ -91,7 +91,9 @@ impl UserAccessArgs {
         let read =
             |after_user| client.get_access(GetAccessRequest { user: user.clone(), after_user });
         let mut access = read(Bytes::new()).await?;
-        while let Some(last) = access.entries.last().filter(|_| access.more) {
+        while access.more
+            && let Some(last) = access.entries.last()
+        {
             let page = read(last.user.clone()).await?;
             access.entries.extend(page.entries);
             access.more = page.more;

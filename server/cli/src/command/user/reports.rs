@@ -45,11 +45,14 @@ impl UserReportsArgs {
             let mut next = Some(ListReportsRequest { shard, ..ListReportsRequest::default() });
             while let Some(request) = next {
                 let page = client.list_reports(request).await?;
-                next = page.reports.last().filter(|_| page.more).map(|last| ListReportsRequest {
-                    shard,
-                    after_reporter: last.reporter.clone(),
-                    after_id: last.id.clone(),
-                });
+                next = match page.reports.last() {
+                    Some(last) if page.more => Some(ListReportsRequest {
+                        shard,
+                        after_reporter: last.reporter.clone(),
+                        after_id: last.id.clone(),
+                    }),
+                    _ => None,
+                };
                 reports.extend(page.reports);
             }
         }
@@ -72,7 +75,8 @@ fn describe(report: Report) -> (impl Serialize, String) {
     for message in proven {
         let content = message.content.unwrap_or_default();
         let sent_at_ms = message.enqueued_at_ms;
-        let text = String::from_utf8(content.body.to_vec()).ok().filter(|_| content.is_text);
+        let text =
+            if content.is_text { String::from_utf8(content.body.to_vec()).ok() } else { None };
         let body_base64 = text.is_none().then(|| encode_base64(&content.body));
         let shown = String::from_utf8_lossy(&content.body);
         lines += &format!("  {}  {shown:?}\n", format_time(sent_at_ms));

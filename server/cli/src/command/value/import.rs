@@ -1,5 +1,7 @@
 //! The arguments of `value import`. `switchboard-import` does the work.
 
+use std::time::Duration;
+
 use clap::Args;
 use switchboard_api::limits::NAMESPACE_BYTES_MAX;
 use switchboard_import::redis_client::{PASSWORD_VARIABLE, RedisAddress};
@@ -7,7 +9,9 @@ use switchboard_import::{NOTES_PREFIX, copy_database, survey_database};
 use switchboard_output::{CommandError, OutputFormat};
 
 use crate::command::store_client::StoreArgs;
-use crate::limits::IMPORT_TIMEOUT;
+
+/// How long `value import` waits for a connection to the store, or for a reply.
+const IMPORT_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
 pub(crate) struct ValueImportArgs {

@@ -101,7 +101,8 @@ impl MessageTracker {
         let mut incomplete = self.partition(id).lock();
         let progress = incomplete.get_mut(id).filter(|progress| !progress.is_delivered)?;
         let (attempt, outcome) = oneshot::channel();
-        (progress.last_attempt_at, progress.attempt) = (Instant::now(), Some(attempt));
+        progress.last_attempt_at = Instant::now();
+        progress.attempt = Some(attempt);
         self.retries.fetch_add(1, Ordering::Relaxed);
         Some(outcome)
     }

@@ -2,12 +2,15 @@
 
 use std::io;
 
+use switchboard_process::redis_protocol::{RedisReply, RedisTransport, read_reply, write_command};
 use thiserror::Error;
 use tokio::io::{AsyncWriteExt as _, BufReader, ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::limits::{LOAD_IN_FLIGHT_MAX, VALUES_REPLY_BYTES_MAX};
-use crate::redis_protocol::{RedisReply, RedisTransport, read_reply, write_command};
+use crate::limits::LOAD_IN_FLIGHT_MAX;
+
+/// `bench values` skips larger replies. Also the size of its buffer for reading.
+const VALUES_REPLY_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Debug, Error)]
 pub(super) enum VisitorError {

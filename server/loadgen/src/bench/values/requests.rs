@@ -5,10 +5,10 @@ use std::time::UNIX_EPOCH;
 
 use clap::ValueEnum;
 use serde::Serialize;
+use switchboard_process::redis_protocol::{RedisReply, RedisTransport};
 
 use super::connection::{MultiplexedConnection, VisitorError};
 use crate::load::{LoadCallResult, LoadTarget};
-use crate::redis_protocol::{RedisReply, RedisTransport};
 
 pub(super) const SESSION_BYTES: usize = 1_024;
 const LOGIN_BYTES: usize = 256;

@@ -63,13 +63,13 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("switchboard-gateway", &["api", "transport", "sdk", "process"]),
     ("switchboard-chat", &["api", "transport", "sdk", "process"]),
     ("switchboard-pipe", &["engine"]),
-    ("switchboard-loadgen", &["api", "transport", "sdk", "device"]),
-    ("switchboard-output", &["api", "sdk", "messenger", "process"]),
+    ("switchboard-loadgen", &["api", "transport", "sdk", "device", "process"]),
+    ("switchboard-output", &["api", "sdk", "process"]),
     (
         "switchboard-terminal",
         &["api", "transport", "core", "device", "messenger", "process", "output"],
     ),
-    ("switchboard-import", &["api", "engine", "loadgen", "output", "process", "sdk", "store"]),
+    ("switchboard-import", &["api", "engine", "output", "process", "sdk", "store"]),
     ("switchboard-allocator", &[]),
     ("switchboard", &["allocator", "cli"]),
     (
@@ -156,6 +156,28 @@ fn crates_depend_in_one_direction_only() {
         for dependency in dependencies.intersection(&members) {
             let short_name = dependency.trim_start_matches("switchboard-");
             assert!(allowed.contains(&short_name), "{name} must not depend on {dependency}");
+        }
+    }
+}
+
+#[test]
+fn no_crate_in_the_folder_client_depends_on_one_in_the_folder_server() {
+    let metadata = read_cargo_metadata();
+    let client = metadata.workspace_root.join("client");
+    let server = metadata.workspace_root.join("server");
+    for package in metadata.workspace_packages() {
+        if !package.manifest_path.starts_with(&client) {
+            continue;
+        }
+        for dependency in &package.dependencies {
+            let is_for_tests = dependency.kind == DependencyKind::Development;
+            let is_server = dependency.path.as_ref().is_some_and(|path| path.starts_with(&server));
+            assert!(
+                is_for_tests || !is_server,
+                "{} must not depend on {}",
+                package.name,
+                dependency.name
+            );
         }
     }
 }

@@ -24,12 +24,12 @@ impl FromStr for HostAddress {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let has_port = !text.ends_with(']') && text.parse::<IpAddr>().is_err();
-        let (host, port) = match text.rsplit_once(':').filter(|_| has_port) {
-            Some((host, port)) => {
+        let (host, port) = match text.rsplit_once(':') {
+            Some((host, port)) if has_port => {
                 let invalid = |_| format!("invalid port `{port}`: must be from 1 to 65535");
                 (host, Some(port.parse::<NonZero<u16>>().map_err(invalid)?.get()))
             }
-            None => (text, None),
+            _ => (text, None),
         };
         let bare = host.strip_prefix('[').and_then(|it| it.strip_suffix(']')).unwrap_or(host);
         match bare.parse::<IpAddr>() {

@@ -83,11 +83,10 @@ pub(super) fn placeholder(pane: Pane, sample: &ClusterSample) -> String {
 }
 
 fn format_title(title: &str, rows: usize, first: usize, visible: usize) -> String {
-    match visible == rows {
-        true => format!("{title} ({rows})"),
-        false => {
-            format!("{title} ({}-{} of {rows})", (first + 1).min(first + visible), first + visible)
-        }
+    if visible == rows {
+        format!("{title} ({rows})")
+    } else {
+        format!("{title} ({}-{} of {rows})", (first + 1).min(first + visible), first + visible)
     }
 }
 

@@ -1,0 +1,110 @@
+//! The error of a `device` command, with advice for the errors of the messenger.
+
+use std::fmt::Display;
+use std::path::Path;
+
+use switchboard_messenger::{ConversationError, DatabaseError, MessengerError};
+use switchboard_output::CommandError;
+
+/// A [`CommandError`] into which `?` also converts the errors of the messenger.
+#[derive(Debug)]
+pub(crate) struct DeviceError(CommandError);
+
+impl DeviceError {
+    /// Creates an error for a failed command (exit code 1).
+    pub(crate) fn new(message: impl Display) -> DeviceError {
+        DeviceError(CommandError::new(message))
+    }
+
+    /// Creates an error for invalid arguments (exit code 2).
+    pub(crate) fn usage(message: impl Display) -> DeviceError {
+        DeviceError(CommandError::usage(message))
+    }
+
+    /// Adds a hint that tells the user what to do.
+    pub(crate) fn with_help(self, help: impl Into<String>) -> DeviceError {
+        DeviceError(self.0.with_help(help))
+    }
+
+    pub(crate) fn message(&self) -> &str {
+        self.0.message()
+    }
+}
+
+impl From<CommandError> for DeviceError {
+    fn from(error: CommandError) -> DeviceError {
+        DeviceError(error)
+    }
+}
+
+impl From<DeviceError> for CommandError {
+    fn from(error: DeviceError) -> CommandError {
+        error.0
+    }
+}
+
+impl From<MessengerError> for DeviceError {
+    fn from(error: MessengerError) -> DeviceError {
+        let result = match &error {
+            MessengerError::Write(_)
+            | MessengerError::Remove(_)
+            | MessengerError::InvalidUser(_) => DeviceError::usage(&error),
+            _ => DeviceError::new(&error),
+        };
+        with_advice(result, &error)
+    }
+}
+
+impl From<ConversationError> for DeviceError {
+    fn from(error: ConversationError) -> DeviceError {
+        match error {
+            ConversationError::Messenger(error) => error.into(),
+            ConversationError::Content(error) => DeviceError::usage(error),
+            error => DeviceError::new(error),
+        }
+    }
+}
+
+/// The error for a directory that cannot be used.
+pub(crate) fn cannot_open_error(data: &Path, error: &MessengerError) -> DeviceError {
+    with_advice(DeviceError::new(format!("cannot open {}: {error}", data.display())), error)
+}
+
+fn with_advice(result: DeviceError, error: &MessengerError) -> DeviceError {
+    let advice = match error {
+        MessengerError::OtherDevice { .. } => "each device needs a directory of its own",
+        MessengerError::Database(DatabaseError::WrongKey) => {
+            "restore the file `key` that belongs to this database"
+        }
+        MessengerError::Database(DatabaseError::Damaged { .. }) => {
+            "start with an empty directory: another device of the user can link it, and `reset` \
+             starts without one"
+        }
+        MessengerError::Database(DatabaseError::ReadOnly { .. }) => {
+            "make the directory and its files writable"
+        }
+        MessengerError::Database(DatabaseError::Full) => "free some space, and try again",
+        _ => return result,
+    };
+    result.with_help(advice)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_advice_fits_the_error() {
+        let other = MessengerError::OtherDevice { user: "bob".to_owned(), device: 1 };
+        for (error, advice) in [
+            (other, "a directory of its own"),
+            (DatabaseError::WrongKey.into(), "restore the file `key`"),
+            (DatabaseError::Damaged { reason: "a byte".to_owned() }.into(), "`reset`"),
+            (DatabaseError::ReadOnly { reason: "a flag".to_owned() }.into(), "writable"),
+            (DatabaseError::TooNew { found: 9 }.into(), "help: None"),
+        ] {
+            let shown = format!("{:?}", cannot_open_error(Path::new("./bob"), &error));
+            assert!(shown.contains(advice), "{shown}");
+        }
+    }
+}
