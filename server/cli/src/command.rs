@@ -76,7 +76,8 @@ pub(crate) fn block_on_servers(
 pub(crate) fn block_on_store(
     servers: impl Future<Output = Result<(), CommandError>>,
 ) -> Result<(), CommandError> {
-    block_on_loops(std::env::var_os(THREADS_VARIABLE).is_none().into(), servers)
+    let spare_cores = if std::env::var_os(THREADS_VARIABLE).is_some() { 0 } else { 1 };
+    block_on_loops(spare_cores, servers)
 }
 
 fn block_on_loops(
@@ -93,7 +94,7 @@ fn block_on_loops(
 }
 
 fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
-    // Tokio would panic.
+    // Tokio would panic on an invalid number of threads.
     if let Some(threads) = std::env::var_os(THREADS_VARIABLE)
         && threads.to_str().and_then(|it| it.parse::<NonZero<usize>>().ok()).is_none()
     {

@@ -12,7 +12,7 @@ const IMPORT_FAILURES_LISTED_MAX: usize = 1_000;
 #[derive(Default, Serialize)]
 pub(crate) struct KeyFailures {
     pub(crate) failed: u64,
-    /// Only the first ones.
+    /// The first [`IMPORT_FAILURES_LISTED_MAX`] failures.
     failures: Vec<KeyFailure>,
 }
 
@@ -24,7 +24,7 @@ struct KeyFailure {
 }
 
 impl KeyFailures {
-    /// Also names the key on standard error.
+    /// Counts a failed key, and names it on standard error.
     pub(crate) fn add(&mut self, key: &[u8], reason: String, bar: &ProgressBar) {
         self.failed += 1;
         let key = format_user(&key[..key.len().min(SHORT_KEY_BYTES_MAX)]);

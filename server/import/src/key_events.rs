@@ -29,7 +29,8 @@ pub(crate) async fn read_letters(source: &mut RedisSource) -> Result<Option<Stri
             letters.escape_debug()
         ));
     }
-    Ok(Some(normalize_letters(&letters)).filter(|accepted| !accepted.is_empty()))
+    let accepted = normalize_letters(&letters);
+    Ok(if accepted.is_empty() { None } else { Some(accepted) })
 }
 
 /// Says what [`add_letters`] would do.
@@ -37,7 +38,8 @@ pub(crate) fn announce_letters(letters: &str) {
     telemetry::print(&format!("an import adds `{letters}` to the store's {SETTING}"));
 }
 
-/// Keeps the letters that the store has, because other applications may need them.
+/// Adds `letters` to the setting of the store. Its present letters stay, because other applications
+/// may need them.
 pub(crate) async fn add_letters(client: &Client, letters: &str) -> Result<(), CommandError> {
     let name =
         ValueRef { key: SETTING.into(), namespace: SETTINGS_NAMESPACE.into(), user: Bytes::new() };

@@ -220,7 +220,7 @@ impl ImportSummary {
         }
     }
 
-    /// Fails if a key was not copied.
+    /// Prints the summary. Fails if a key was not copied.
     fn print(&self, output: OutputFormat) -> Result<(), CommandError> {
         let Self { copied, replaced, lengthened, unchanged, left_alone, removed, .. } = self;
         let failed = self.failures.failed;

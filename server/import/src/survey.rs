@@ -12,7 +12,7 @@ use switchboard_store::offers_command;
 use crate::failures::KeyFailures;
 use crate::source::RedisSource;
 
-/// An import sends these itself.
+/// An import sends these commands itself, so their calls say nothing about the application.
 const TOOL_COMMANDS: [&str; 1] = ["httl"];
 
 #[derive(Default, Serialize)]
@@ -28,7 +28,7 @@ pub(crate) struct SourceSurvey {
 #[derive(Default, Serialize)]
 struct KindTotals {
     keys: u64,
-    /// Of the keys and their values.
+    /// The total size of the keys and their values.
     bytes: usize,
     largest_bytes: usize,
 }
@@ -62,7 +62,7 @@ impl SourceSurvey {
         Ok(survey)
     }
 
-    /// Fails if a key or a command would not work.
+    /// Prints the survey. Fails if a key or a command would not work in the store.
     pub(crate) fn print(&self, output: OutputFormat) -> Result<(), CommandError> {
         output.print(self, Self::describe)?;
         match (self.failures.failed, self.missing_commands.as_ref().map_or(0, BTreeMap::len)) {

@@ -8,34 +8,34 @@
 //! The system limits the open files of a process, so several worker processes hold the connections.
 
 mod idle_devices;
-mod report;
 
-use std::collections::{BTreeSet, HashMap};
-use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::{
+    collections::{BTreeSet, HashMap},
+    path::PathBuf,
+    time::{Duration, Instant},
+};
 
 use clap::Args;
 use futures::future::LocalBoxFuture;
-use rand::RngExt as _;
-use rand::seq::SliceRandom as _;
+use idle_devices::{IdleDevices, Login};
+use rand::{RngExt as _, seq::SliceRandom as _};
 use serde::{Deserialize, Serialize};
-use switchboard_api::limits::ITEMS_PER_BATCH_MAX;
-use switchboard_api::v1::Read;
+use switchboard_api::{limits::ITEMS_PER_BATCH_MAX, v1::Read};
 use switchboard_device::Trust;
 use switchboard_sdk::Client;
 use tokio::time::sleep;
 
-use crate::limits::{CONCURRENT_LOGINS_MAX, FAULT_EXAMPLES_MAX, IDLE_CONNECTIONS_PER_WORKER_MAX};
-use crate::load::SourceAddresses;
-use crate::load::users::prefixed_user;
-use crate::options::{GatewayOptions, seconds};
-use crate::usage::{kernel, processes};
-use crate::worker::{WorkerProcess, print_report, stdin_lines};
-use crate::{LoadError, LoginTokens};
-use idle_devices::{IdleDevices, Login};
-use report::MemoryReport;
-
-pub use report::{ConnectionReport, RingReport};
+use crate::{
+    LoadError, LoginTokens, ReportRows, RunReport,
+    limits::{CONCURRENT_LOGINS_MAX, FAULT_EXAMPLES_MAX, IDLE_CONNECTIONS_PER_WORKER_MAX},
+    load::{SourceAddresses, users::prefixed_user},
+    options::{GatewayOptions, seconds},
+    usage::{
+        kernel::{self, SlabGrowth},
+        processes,
+    },
+    worker::{WorkerProcess, print_report, stdin_lines},
+};
 
 /// How long messages between devices may take to arrive.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -45,6 +45,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const CONNECT_REQUEST: &str = "connect";
 /// The input line that asks a worker for a report.
 const REPORT_REQUEST: &str = "report";
+/// Number of slab caches listed in the human-readable report.
+const CACHES_SHOWN: usize = 5;
 
 /// The connections to open.
 #[derive(Debug, Clone, Args)]
@@ -293,6 +295,142 @@ pub fn run_worker(
         }
         print_report(&devices.report())
     })
+}
+
+/// The report. Field names are JSON keys.
+#[derive(Debug, Serialize)]
+pub struct ConnectionReport {
+    /// The addresses of the gateways.
+    pub gateways: Vec<String>,
+    /// Connections opened.
+    pub connections: usize,
+    /// Connections that could not be opened.
+    pub failed: usize,
+    /// Error messages for some of the failed connections.
+    pub failures: Vec<String>,
+    /// Connections that ended before the end of the run.
+    pub lost: usize,
+    /// Worker processes.
+    pub processes: usize,
+    /// How long it took to open the connections.
+    pub seconds: f64,
+    /// Connections opened per second.
+    pub logins_per_second: f64,
+    /// How long the connections were idle.
+    pub held_seconds: f64,
+    /// Gateway memory per connection; `None` if no gateway process was measured.
+    pub bytes_per_connection: Option<f64>,
+    /// Kernel memory per connection. Includes both ends of a connection if both are on this
+    /// machine.
+    pub kernel_bytes_per_connection: Option<f64>,
+    #[serde(flatten)]
+    memory: MemoryReport,
+    /// Results of the final message exchange; `None` if no messages were sent.
+    pub talked: Option<RingReport>,
+    /// Users whose session was found; `None` if they were not looked up.
+    pub located: Option<usize>,
+}
+
+/// Memory before the connections were opened, and while they were idle.
+#[derive(Debug, Serialize)]
+struct MemoryReport {
+    rss_before_bytes: Option<u64>,
+    rss_after_bytes: Option<u64>,
+    /// Total growth of the kernel's slab caches, in bytes.
+    kernel_bytes: Option<i64>,
+    /// The caches that have grown most.
+    kernel_caches: Vec<SlabGrowth>,
+    available_before_bytes: Option<u64>,
+    available_after_bytes: Option<u64>,
+}
+
+/// Messages that devices sent to each other in a ring.
+#[derive(Debug, Serialize)]
+pub struct RingReport {
+    /// Devices of the ring, each of which sent one message.
+    pub devices: usize,
+    /// Messages accepted.
+    pub accepted: usize,
+    /// Messages delivered.
+    pub arrived: usize,
+    /// The median of the latencies.
+    pub p50_ms: f64,
+    /// The 99th percentile of the latency.
+    pub p99_ms: f64,
+    /// The highest latency.
+    pub max_ms: f64,
+}
+
+impl MemoryReport {
+    fn gateway_bytes_per_connection(&self, connections: usize) -> Option<f64> {
+        let (before, after) = self.rss_before_bytes.zip(self.rss_after_bytes)?;
+        (connections > 0).then(|| (after as f64 - before as f64) / connections as f64)
+    }
+
+    fn kernel_bytes_per_connection(&self, connections: usize) -> Option<f64> {
+        if connections == 0 {
+            return None;
+        }
+        Some(self.kernel_bytes? as f64 / connections as f64)
+    }
+}
+
+impl RingReport {
+    fn new(devices: usize, accepted: usize, mut delivered_us: Vec<u64>) -> RingReport {
+        delivered_us.sort_unstable();
+        let at = |quantile: f64| crate::quantile(&delivered_us, quantile) as f64 / 1e3;
+        let p50_ms = at(0.5);
+        let p99_ms = at(0.99);
+        let max_ms = at(1.0);
+        RingReport { devices, accepted, arrived: delivered_us.len(), p50_ms, p99_ms, max_ms }
+    }
+}
+
+impl RunReport for ConnectionReport {
+    fn faults(&self) -> Option<String> {
+        let undelivered = self.talked.as_ref().map_or(0, |ring| ring.devices - ring.arrived);
+        let unlocated = self.located.map_or(0, |located| self.connections.saturating_sub(located));
+        let faults = crate::join_faults([
+            (self.failed, "connections failed"),
+            (self.lost, "connections were lost"),
+            (undelivered, "messages did not arrive"),
+            (unlocated, "devices were not found by look-ups"),
+        ])?;
+        let reason = self.failures.first().map(|reason| format!(": {reason}"));
+        Some(faults + &reason.unwrap_or_default())
+    }
+
+    fn rows(&self) -> ReportRows {
+        let mut rows = Vec::new();
+        let mut row = |label: &str, value: String| rows.push((label.to_owned(), value));
+        let mib = |bytes: u64| format!("{:.1} MiB", bytes as f64 / 1_048_576.0);
+        let gateways = match self.gateways.as_slice() {
+            [gateway] => gateway.clone(),
+            several => several.len().to_string(),
+        };
+        row("gateways", gateways);
+        row("open", self.connections.to_string());
+        row("failed or lost", (self.failed + self.lost).to_string());
+        row("logins per second", format!("{:.0}", self.logins_per_second));
+        if let Some((each, total)) = self.bytes_per_connection.zip(self.memory.rss_after_bytes) {
+            row("memory of gateways", format!("{each:.0} B each, {} in total", mib(total)));
+        }
+        if let Some(each) = self.kernel_bytes_per_connection {
+            row("memory of the kernel", format!("{each:.0} B each"));
+        }
+        for growth in self.memory.kernel_caches.iter().take(CACHES_SHOWN) {
+            row(&format!("  {}", growth.cache), mib(growth.bytes));
+        }
+        if let Some(RingReport { devices, arrived, p50_ms, p99_ms, .. }) = &self.talked {
+            let value =
+                format!("{arrived} of {devices} arrived, p50 {p50_ms:.2} ms, p99 {p99_ms:.2} ms");
+            row("messages between devices", value);
+        }
+        if let Some(located) = self.located {
+            row("found by look-ups", located.to_string());
+        }
+        rows
+    }
 }
 
 #[cfg(test)]

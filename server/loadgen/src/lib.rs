@@ -3,7 +3,7 @@
 //!
 //! | module | measures |
 //! |---|---|
-//! | [`abuse`] | what users feel of accounts that use the protocol as hard as they can |
+//! | [`abuse`] | how accounts that use the protocol as hard as they can affect other users |
 //! | [`mod@bench`] | throughput and latency of claims, look-ups, enqueues, values, and messages between devices |
 //! | [`cluster_check`] | whether a cluster is as fast as expected |
 //! | [`connections`] | the memory of idle connections |

@@ -11,7 +11,6 @@
 //! second, the report therefore shows the delay of every call that was due in that second.
 
 pub(crate) mod device;
-mod progress;
 mod report;
 mod runner;
 pub(crate) mod schedule;

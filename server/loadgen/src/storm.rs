@@ -7,37 +7,47 @@
 //!   bench storm        └─ gateway of bystanders    ╝
 //!     │  └─ workers report reconnects, and at the end which messages arrived
 //!     └──── bystanders: look-ups, messages to each other and to the crowd, at fixed rates
-//! ``` Each device's address list alternates between gateways that will be killed and spare
+//! ```
+//! Each device's address list alternates between gateways that will be killed and spare
 //! gateways, as if a name server still listed dead gateways. The spare gateways start only after
 //! the whole crowd has connected, so that the kill disconnects every device in the crowd.
 
 mod bystanders;
 mod crowd;
 mod crowd_worker;
-mod gateways;
 mod report;
 
-use std::collections::HashSet;
-use std::convert::Infallible;
-use std::net::SocketAddr;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::{
+    collections::HashSet,
+    convert::Infallible,
+    io,
+    net::SocketAddr,
+    process::{Command, Stdio},
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
+use bystanders::{BystanderCall, Bystanders, PeriodicCalls};
 use clap::Args;
+use crowd::{Crowd, CrowdStatus};
 use futures::future::LocalBoxFuture;
+use report::{LatencyComparison, StaleSessionSample};
+use switchboard_api::{
+    limits::ITEMS_PER_BATCH_MAX,
+    v1::{Read, SessionInfo, register_request::Kind},
+};
 use switchboard_sdk::Client;
 use tokio::time::sleep;
 
-use crate::limits::{STORM_DEVICES_MAX, STORM_GATEWAYS_MAX};
-use crate::options::{number, seconds};
-use crate::process::free_addresses;
-use crate::progress::Progress;
-use crate::worker::unix_time;
-use crate::{LoadError, LoginTokens};
-use bystanders::{BystanderCall, Bystanders, PeriodicCalls};
-use crowd::{Crowd, CrowdStatus};
-use gateways::{KilledGateways, StormGateway};
-use report::{LatencyComparison, StaleSessionSample};
+use crate::{
+    LoadError, LoginTokens,
+    limits::{STORM_DEVICES_MAX, STORM_GATEWAYS_MAX},
+    load::users::prefixed_user,
+    options::{number, seconds},
+    process::{StartupError, SwitchboardProcess, free_addresses},
+    progress::Progress,
+    worker::unix_time,
+};
 
 pub use crowd_worker::{CrowdOptions, run_worker};
 pub use report::StormReport;
@@ -50,6 +60,10 @@ const SESSION_SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 const SESSION_SAMPLE_DEVICES: usize = 256;
 /// Interval between lines about the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a gateway may take until it is ready.
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
+/// An address with a port chosen by the system.
+const ANY_PORT: &str = "127.0.0.1:0";
 
 /// Size and timing of a storm.
 #[derive(Debug, Clone, Args)]
@@ -327,5 +341,110 @@ impl<'a> Storm<'a> {
         if !self.options.quiet {
             eprintln!("{message}");
         }
+    }
+}
+
+/// A running gateway; killed when dropped.
+#[derive(Debug)]
+struct StormGateway {
+    name: String,
+    process: SwitchboardProcess,
+}
+
+impl StormGateway {
+    /// Starts a gateway that listens for devices on `address`, and waits until it is ready.
+    /// Settings that are not among the arguments come from the environment of this process.
+    async fn start(
+        arguments: &[String],
+        name: String,
+        address: SocketAddr,
+    ) -> Result<StormGateway, LoadError> {
+        let command = gateway_command(arguments, &name, address);
+        let starting = tokio::task::spawn_blocking(|| {
+            let mut process = SwitchboardProcess::spawn(&mut command?)?;
+            process.wait_ready(READY_TIMEOUT)?;
+            Ok(process)
+        });
+        let started = starting.await.unwrap_or_else(|error| Err(io::Error::from(error).into()));
+        match started {
+            Ok(process) => Ok(StormGateway { name, process }),
+            Err(source) => Err(LoadError::Gateway { name, source }),
+        }
+    }
+
+    /// The name in the registry of the store.
+    fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Sends SIGKILL without waiting, so that several gateways die at the same time.
+    fn kill(&mut self) {
+        // Fails only if the process has exited.
+        let _ = self.process.process_mut().start_kill();
+    }
+}
+
+fn gateway_command(
+    arguments: &[String],
+    name: &str,
+    address: SocketAddr,
+) -> Result<Command, StartupError> {
+    let mut command = Command::new(std::env::current_exe()?);
+    command.arg("gateway").args(arguments).args(["--name", name]);
+    command.args(["--listen", ANY_PORT, "--http", ANY_PORT, "--listen-ws", ANY_PORT]);
+    command.args(["--listen-tcp", &address.to_string()]);
+    // Only errors are logged, because warnings about the flood of devices are expected.
+    command.env("SWITCHBOARD_LOG__FILTER", "error").stdin(Stdio::null());
+    Ok(command)
+}
+
+/// The gateways that are killed, by id and incarnation.
+#[derive(Debug, Clone)]
+struct KilledGateways(HashSet<(u32, u64)>);
+
+/// What look-ups of devices returned.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct SessionCounts {
+    /// Sessions on a killed gateway.
+    stale: usize,
+    /// Users with a session on a surviving gateway.
+    live: usize,
+}
+
+impl KilledGateways {
+    /// Finds the gateways with these names in the registry of the store.
+    async fn find(store: &Client, names: &HashSet<&str>) -> Result<KilledGateways, LoadError> {
+        let gateways = store.list_gateways(Kind::Gateway, false).await?;
+        let gateways = gateways.iter().filter(|gateway| names.contains(gateway.name.as_str()));
+        let found: HashSet<_> =
+            gateways.map(|gateway| (gateway.gateway_id, gateway.incarnation)).collect();
+        if found.len() < names.len() {
+            return Err(LoadError::GatewaysUnlisted { listed: found.len(), started: names.len() });
+        }
+        Ok(KilledGateways(found))
+    }
+
+    fn hosts_session(&self, session: &SessionInfo) -> bool {
+        self.0.contains(&(session.gateway_id, session.incarnation))
+    }
+
+    /// Looks up devices of the crowd.
+    async fn look_up(
+        &self,
+        store: &Client,
+        user_prefix: &str,
+        devices: impl Iterator<Item = usize>,
+    ) -> Result<SessionCounts, LoadError> {
+        let users: Vec<_> = devices.map(|device| prefixed_user(user_prefix, device)).collect();
+        let mut counts = SessionCounts::default();
+        for batch in users.chunks(ITEMS_PER_BATCH_MAX) {
+            for user in store.locate(batch.to_vec(), Read::Lease).await?.results {
+                let stale =
+                    user.sessions.iter().filter(|session| self.hosts_session(session)).count();
+                counts.stale += stale;
+                counts.live += usize::from(user.sessions.len() > stale);
+            }
+        }
+        Ok(counts)
     }
 }

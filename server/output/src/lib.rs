@@ -4,7 +4,6 @@
 
 mod error;
 pub mod format;
-mod store_advice;
 
 use std::fmt::Display;
 use std::io::Write;
@@ -92,14 +91,15 @@ fn escape_json(json: String) -> String {
     if !json.contains(telemetry::is_unprintable) {
         return json;
     }
-    let escape = |character: char| {
+    let mut escaped = String::new();
+    for character in json.chars() {
         if telemetry::is_unprintable(character) {
-            format!("\\u{:04x}", u32::from(character))
+            escaped += &format!("\\u{:04x}", u32::from(character));
         } else {
-            character.to_string()
+            escaped.push(character);
         }
-    };
-    json.chars().map(escape).collect()
+    }
+    escaped
 }
 
 /// Writes an object to a file as JSON.

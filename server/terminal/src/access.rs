@@ -90,7 +90,7 @@ impl From<DeviceUnblockArgs> for AccessCommand {
 
 impl From<DeviceReportArgs> for AccessCommand {
     fn from(DeviceReportArgs { user, messages, reason }: DeviceReportArgs) -> Self {
-        let message_ids = Some(messages).filter(|ids| !ids.is_empty());
+        let message_ids = if messages.is_empty() { None } else { Some(messages) };
         Self {
             user,
             action: AccessAction::Report { message_ids, reason: reason.unwrap_or_default() },
@@ -121,7 +121,7 @@ impl AccessCommand {
         }
     }
 
-    /// For a device without a database. Returns when the server has answered.
+    /// Sends the command from a device without a database, and waits for the answer of the server.
     pub(super) async fn request(
         &self,
         device: &Device,
@@ -148,7 +148,7 @@ impl AccessCommand {
         }
     }
 
-    /// Returns when the database has it.
+    /// Stores the command in the database, from which the messenger sends it.
     pub(super) async fn store(&self, messenger: &Messenger) -> Result<ReportSummary, DeviceError> {
         if let AccessAction::Report { message_ids, reason } = &self.action {
             return Ok(messenger.report(&self.user[..], message_ids.clone(), reason).await?);

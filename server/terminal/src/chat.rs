@@ -11,7 +11,6 @@ mod console;
 mod draft;
 mod layout;
 mod screen;
-mod shown_messages;
 mod terminal;
 
 use bytes::Bytes;

@@ -1,10 +1,7 @@
 //! `backup create|verify|restore|claim-files`
 
-mod claim_files;
 mod create;
 mod restore;
-mod retention;
-mod salvage;
 
 use std::{
     io::{self, Read},
@@ -16,14 +13,23 @@ use clap::{Args, Subcommand};
 use comfy_table::Table;
 use indicatif::ProgressBar;
 use serde::Serialize;
+use switchboard_api::{file_storage::claim_key, v1::ValueWrite};
+use switchboard_engine::{DirectoryKind, ExportError, Store, StoreOpenError, log::LogOpenError};
 use switchboard_output::{
     CommandError, ErrorContext, OutputFormat,
-    format::{format_id, format_with_causes},
+    format::{format_id, format_time, format_with_causes},
     object, progress_style, row, table,
 };
-use switchboard_store::{ValueCounts, VerifiedGroup, backup_file::format_group};
+use switchboard_store::{
+    ValueCounts, VerifiedGroup,
+    backup_file::{SalvageError, back_up_store, format_group, salvage_backup},
+};
 
 use super::block_on;
+use crate::command::{
+    store_client::StoreArgs,
+    store_snapshot::{SnapshotReadError, read_snapshot},
+};
 
 /// Size of the buffer between a backup file and the code that reads it.
 const BUFFER_BYTES: usize = 1 << 20;
@@ -38,7 +44,7 @@ pub(crate) enum BackupCommand {
     Create(create::BackupCreateArgs),
     Verify(BackupVerifyArgs),
     Restore(restore::BackupRestoreArgs),
-    ClaimFiles(claim_files::BackupClaimFilesArgs),
+    ClaimFiles(BackupClaimFilesArgs),
 }
 
 impl BackupCommand {
@@ -139,5 +145,112 @@ impl BackupVerifyArgs {
             groups,
         };
         output.print(&backup, |_| table)
+    }
+}
+
+/// Give the storage of attachments to a restored cluster
+///
+/// Until then, the gateways of a restored cluster read and write files but delete none. At their
+/// next sweep they mark the storage as their own, and any other cluster stops deleting. Files that
+/// this cluster does not know are deleted after `attachments.backup_days`.
+///
+/// Never run this for a trial: the copy would delete the files of the real cluster.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  switchboard backup claim-files --store 10.0.0.1:7400")]
+pub(crate) struct BackupClaimFilesArgs {
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+impl BackupClaimFilesArgs {
+    async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
+        self.store.connect().await?.write_value(ValueWrite::put(claim_key(), "")).await?;
+        output.print(
+            &object! { claimed: true },
+            |_| "the gateways of this cluster take the storage of attachments at their next sweep",
+        )
+    }
+}
+
+fn back_up_directories(
+    dirs: &[PathBuf],
+    path: &Path,
+    output: OutputFormat,
+) -> Result<(), CommandError> {
+    for dir in dirs {
+        std::fs::read_dir(dir).context(format_args!("cannot read {}", dir.display()))?;
+    }
+    let file = path.display().to_string();
+    // A snapshot comes first, because it takes no lock that could keep an embedded store from starting.
+    let mut snapshot_error = None;
+    if let [dir] = dirs {
+        match read_snapshot(dir, |store| write_store_backup(store, path)) {
+            Ok(bytes) => return print_store_backup(&file, bytes, output),
+            Err(SnapshotReadError::Open(error)) => snapshot_error = Some(error),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    let salvaged = salvage_backup(dirs, path);
+    let (backup, bytes) = salvaged.map_err(|error| explain_error(error, snapshot_error, &file))?;
+    let times = backup.last_writes_ms.values().copied();
+    let last_write_ms = times.clone().max().unwrap_or(0);
+    let newest = format_time(last_write_ms);
+    let end = match times.min().filter(|oldest| *oldest < last_write_ms) {
+        Some(oldest) => format!("{newest}, in one shard only up to {}", format_time(oldest)),
+        None => newest.clone(),
+    };
+    eprintln!(
+        "warning: the backup has writes up to {end}. The last ones are uncertain: it may have \
+         writes that were never acknowledged, and lacks those that reached only other nodes"
+    );
+    let cluster_id = format_id(&backup.manifest.cluster_id);
+    let shards = backup.manifest.shards;
+    let row = row![file, shards, bytes, newest];
+    let last_write_ms_by_shard = backup.last_writes_ms;
+    let created =
+        object! { file, cluster_id, shards, bytes, last_write_ms, last_write_ms_by_shard };
+    output.print_row(&created, ["backup", "shards", "bytes", "last write"], row)
+}
+
+fn write_store_backup(store: &Store, path: &Path) -> Result<u64, SnapshotReadError> {
+    back_up_store(store, path).map_err(|error| match error {
+        ExportError::Message(error) => SnapshotReadError::Fetch(error),
+        error => {
+            SnapshotReadError::Other(CommandError::new(format!("{}: {error}", path.display())))
+        }
+    })
+}
+
+fn print_store_backup(file: &str, bytes: u64, output: OutputFormat) -> Result<(), CommandError> {
+    let shards = 1;
+    let row = row![file, shards, bytes];
+    output.print_row(&object! { file, shards, bytes }, ["backup", "shards", "bytes"], row)
+}
+
+/// `snapshot_error` says why the only directory could not be read as an embedded store.
+fn explain_error(
+    error: SalvageError,
+    snapshot_error: Option<StoreOpenError>,
+    file: &str,
+) -> CommandError {
+    let may_be_store = match &error {
+        SalvageError::Log(LogOpenError::InUse { .. }) => true,
+        SalvageError::WrongDirectory(wrong) => wrong.found == DirectoryKind::Store,
+        _ => false,
+    };
+    if may_be_store
+        && let Some(cause) = snapshot_error
+        && cause.wrong_directory().is_none()
+    {
+        return CommandError::new(cause);
+    }
+    match error {
+        SalvageError::Log(LogOpenError::InUse { dir }) => {
+            CommandError::new(format!("a node is running on {}", dir.display()))
+                .with_help("stop it first, or back up its cluster without --from")
+        }
+        SalvageError::Write(error) => CommandError::new(format!("cannot write {file}: {error}")),
+        error => CommandError::new(error),
     }
 }

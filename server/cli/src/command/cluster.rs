@@ -1,7 +1,6 @@
 //! `cluster prepare|init|status|events|check|upgrade`
 
 mod check;
-mod events;
 mod prepare;
 pub(crate) mod status;
 
@@ -9,11 +8,15 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use switchboard_api::v1;
-use switchboard_output::{CommandError, OutputFormat, object, row, table};
-use switchboard_store::config::parse_peer;
+use switchboard_api::v1::{
+    self, ClusterEvent, ListEventsRequest, history_service_client::HistoryServiceClient,
+};
+use switchboard_output::{CommandError, OutputFormat, format::format_time, object, row, table};
+use switchboard_sdk::Client;
+use switchboard_store::{config::parse_peer, event_json};
 
 use super::store_client::StoreArgs;
+use crate::command::store_client::{CALL_TIMEOUT, channel};
 
 /// Timeout for creating a cluster. It is long, because members are added to one shard at a time.
 const INIT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -32,7 +35,7 @@ pub(crate) enum ClusterCommand {
     Prepare(prepare::ClusterPrepareArgs),
     Init(ClusterInitArgs),
     Status(status::ClusterStatusArgs),
-    Events(events::ClusterEventsArgs),
+    Events(ClusterEventsArgs),
     #[command(subcommand)]
     Check(check::CheckCommand),
     Upgrade(ClusterUpgradeArgs),
@@ -163,4 +166,76 @@ impl ClusterUpgradeArgs {
         let upgrade = object! { format_before: before, format_active: active, dry_run, nodes };
         output.print(&upgrade, |_| table)
     }
+}
+
+/// List the last thousand events of the cluster, the oldest first: elections, lost nodes, alarms,
+/// and what operators have done; works without a majority
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  switchboard cluster events
+  switchboard cluster events --store 10.0.0.2:7400 --output json")]
+pub(crate) struct ClusterEventsArgs {
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+impl ClusterEventsArgs {
+    async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
+        let client = self.store.connect_to_majority().await?;
+        let events = list_events(&client, self.store.only_address()).await?;
+        output.print(&Vec::from_iter(events.iter().map(event_json)), |_| {
+            let mut table = table(["when", "node", "kind", "who", "event"]);
+            for event in &events {
+                let when = format_time(event.at_ms);
+                table.add_row(row![when, event.node_id, event.kind, event.caller, describe(event)]);
+            }
+            table
+        })
+    }
+}
+
+/// Each node has its own list. So a node that the operator names is asked itself, and keeps all that it
+/// has shown. The client would choose any node.
+async fn list_events(
+    client: &Client,
+    address: Option<&str>,
+) -> Result<Vec<ClusterEvent>, CommandError> {
+    if let Some(address) = address
+        && let Some(events) = ask_node(client, address).await
+    {
+        return Ok(events);
+    }
+    match client.list_events().await {
+        Ok(events) => Ok(events),
+        Err(error) => ask_each_node(client).await.ok_or_else(|| {
+            CommandError::from(error).with_help("nodes keep events from release 0.6.0 on")
+        }),
+    }
+}
+
+/// During an upgrade, only some nodes have events.
+async fn ask_each_node(client: &Client) -> Option<Vec<ClusterEvent>> {
+    for node in client.shard_map().await.ok()?.nodes {
+        if let Some(events) = ask_node(client, &node.address).await {
+            return Some(events);
+        }
+    }
+    None
+}
+
+async fn ask_node(client: &Client, address: &str) -> Option<Vec<ClusterEvent>> {
+    let mut history = HistoryServiceClient::new(channel(address, client.credentials()).await.ok()?);
+    let response = history.list_events(ListEventsRequest::default());
+    Some(tokio::time::timeout(CALL_TIMEOUT, response).await.ok()?.ok()?.into_inner().events)
+}
+
+fn describe(event: &ClusterEvent) -> String {
+    let mut text = event.text.clone();
+    if !event.error.is_empty() {
+        text += &format!(" (failed: {})", event.error);
+    }
+    if event.count > 1 {
+        text += &format!(" ({} times since {})", event.count, format_time(event.first_at_ms));
+    }
+    text
 }

@@ -2,42 +2,59 @@
 //!
 //! The servers start in the order store, chat, gateway, and stop in the reverse order, so that the
 //! gateway can still store the last acknowledgements of its devices.
+//!
+//! `dev` keeps keys in its data directory: for login tokens, for TLS and QUIC, and for Web Push.
 
 mod config;
-mod instructions;
-mod keys;
 
-use std::path::Path;
+use std::{
+    env, fs,
+    io::Write as _,
+    net::{Ipv4Addr, SocketAddr},
+    path::{Path, PathBuf},
+};
 
 use clap::{Arg, Args};
+use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use switchboard_chat::{ChatConfig, PushConfig};
-use switchboard_gateway::GatewayConfig;
-use switchboard_process::addresses;
-use switchboard_process::config::ValueKind;
-use switchboard_process::ready;
-use switchboard_process::shared_settings::loopback;
+use switchboard_gateway::{GatewayConfig, SigningKey};
+use switchboard_output::{CommandError, ErrorContext, format::quote_argument};
+use switchboard_process::{
+    addresses,
+    config::ValueKind,
+    ready,
+    shared_settings::loopback,
+    telemetry,
+    tls::{CertificateAuthority, CertificateError, CertificateRequest, CertificateRole},
+};
 use switchboard_sdk::{Client, ClientOptions};
 use switchboard_store::{Environment, StoreConfig};
+use tempfile::NamedTempFile;
+
+use self::config::SERVER_ROLES;
+use super::{
+    block_on_store,
+    chat::start_chat,
+    credentials::require_roles,
+    gateway::gateway_error,
+    server::{
+        ConfigArgs, RunningServer, ServerLayout, address_of, announce_addresses,
+        shutdown_on_signals, start_traces,
+    },
+    settings::{SettingFlags, list_settings},
+    store::{start_store, write_addresses},
+    web_chat::{self, read_vapid_public_key},
+};
+use crate::command::credentials::CredentialArgs;
 
 pub(crate) use self::config::DevConfig;
-use self::config::SERVER_ROLES;
-use self::instructions::print_instructions;
-use self::keys::{ensure_vapid_key, issue_certificate, prepare_token_key};
-use super::block_on_store;
-use super::chat::start_chat;
-use super::credentials::require_roles;
-use super::gateway::gateway_error;
-use super::server::{
-    ConfigArgs, RunningServer, ServerLayout, address_of, announce_addresses, shutdown_on_signals,
-    start_traces,
-};
-use super::settings::{SettingFlags, list_settings};
-use super::store::{start_store, write_addresses};
-use super::web_chat::{self, read_vapid_public_key};
-use switchboard_output::{CommandError, ErrorContext};
 
 /// The file with an API key, in the data directory.
 const API_KEY_FILE: &str = "api-key";
+/// The directory for certificates in the data directory.
+const TLS_DIR: &str = "tls";
+const AUTHORITY_DAYS: u32 = 3_650;
+const CERTIFICATE_DAYS: u32 = 365;
 
 /// Run store, chat and gateway in one process, for development
 ///
@@ -208,4 +225,154 @@ async fn serve(config: &DevConfig, data: &Path) -> Result<(), CommandError> {
     store.shutdown().await;
     addresses::remove(data);
     failure.map_or(Ok(()), |failure| Err(CommandError::new(failure)))
+}
+
+/// Returns the path of the token signing key to use in the printed instructions, or `None` if the
+/// gateway requires no tokens. Uses the shared secret if one is configured. Otherwise uses a key in
+/// the data directory, creates it if missing, and configures the gateway to accept it.
+fn prepare_token_key(
+    gateway: &mut GatewayConfig,
+    data: &Path,
+) -> Result<Option<PathBuf>, CommandError> {
+    if !gateway.checks_tokens() || gateway.auth_secret_file.is_some() {
+        return Ok(gateway.auth_secret_file.clone());
+    }
+    let key = data.join("token-key");
+    let public_key = data.join("token-key.pub");
+    if !key.exists() || !public_key.exists() {
+        // An interrupted start leaves one of the two files. But so does a user who has moved the
+        // other one, so the file is kept.
+        for path in [&key, &public_key].into_iter().filter(|path| path.exists()) {
+            fs::rename(path, path.with_added_extension("old"))
+                .context(format_args!("cannot rename {}", path.display()))?;
+        }
+        SigningKey::create(&key).map_err(CommandError::new)?;
+    }
+    gateway.additional_auth_key = Some(public_key);
+    Ok(Some(key))
+}
+
+/// Issues a certificate for TLS and QUIC. Each start issues a new certificate, because a stored
+/// certificate would expire. The CA is kept in the data directory, so that devices need to trust it
+/// only once.
+fn issue_certificate(
+    config: &DevConfig,
+    data: &Path,
+) -> Result<(PathBuf, PathBuf), CertificateError> {
+    let dir = data.join(TLS_DIR);
+    let authority = match CertificateAuthority::open(&dir) {
+        Err(CertificateError::NoAuthority { .. }) => {
+            CertificateAuthority::create(&dir, "Switchboard dev CA", AUTHORITY_DAYS)?
+        }
+        opened => opened?,
+    };
+    let mut hosts = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).to_vec();
+    for address in [config.listen_tls, config.listen_quic].into_iter().flatten() {
+        let host = address.ip().to_string();
+        if !address.ip().is_unspecified() && !hosts.contains(&host) {
+            hosts.push(host);
+        }
+    }
+    let name = "gateway".to_owned();
+    let request = CertificateRequest {
+        name,
+        roles: vec![CertificateRole::Gateway],
+        hosts,
+        days: CERTIFICATE_DAYS,
+    };
+    authority.issue(&request)?.replace(&dir, "gateway")
+}
+
+/// Returns the path of the key that signs Web Push requests, and creates it at the first start. The
+/// key must stay the same, because the subscriptions of browsers are bound to it.
+fn ensure_vapid_key(data: &Path) -> Result<PathBuf, CommandError> {
+    let path = data.join("vapid.pem");
+    if !path.exists() {
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
+            .context("cannot create a key for Web Push")?;
+        // A temporary file is readable only by its owner, as a private key requires.
+        let written = NamedTempFile::new_in(data).and_then(|mut file| {
+            file.write_all(key.serialize_pem().as_bytes())?;
+            file.as_file().sync_all()?;
+            Ok(file.persist(&path)?)
+        });
+        written.context("cannot write vapid.pem in the data directory")?;
+    }
+    Ok(path)
+}
+
+/// Prints instructions for getting started. `token_key` is the path of the token signing key, or
+/// `None` if no tokens are required.
+fn print_instructions(
+    config: &DevConfig,
+    data: &Path,
+    listeners: &[(&'static str, SocketAddr)],
+    token_key: Option<&Path>,
+) {
+    let default = DevConfig::default().listen_tcp;
+    let gateway = address_of(listeners, "gateway-tcp").filter(|address| Some(*address) != default);
+    let gateway = gateway.map_or_else(String::new, |address| format!(" --gateway {address}"));
+    let quic =
+        address_of(listeners, "gateway-quic").map_or_else(String::new, |quic| quic.to_string());
+    let token = |user| token_key.map_or_else(String::new, |key| token_flag(config, user, key));
+    let alice = token("alice");
+    let bob = token("bob");
+    let pages = reachable(address_of(listeners, "store-http").unwrap_or(config.http_store));
+    let store = store_flags(config, listeners);
+    let ca = match config.servers.gateway.tls_cert {
+        Some(_) => String::new(),
+        None => {
+            let path = data.join(TLS_DIR).join("ca.pem");
+            format!(" --ca {}", quote_argument(&path.display().to_string()))
+        }
+    };
+    let removed = if config.ephemeral { " (temporary)" } else { "" };
+    telemetry::print(&format!(
+        "\nPut a value:          switchboard value put greeting hello --ttl 1h{store}\n\
+         and get it:           switchboard value get greeting{store}\n\n\
+         In two browser tabs:  open http://{pages}/chat/\n\n\
+         In another terminal:  switchboard device --as alice{gateway}{alice} chat bob\n\
+         and in a third one:   switchboard device --as bob{gateway}{bob} chat alice\n\n\
+         The console:          http://{pages}/\n\
+         To use TLS or QUIC:   --gateway quic://{quic}{ca}\n\
+         Data directory{removed}: {}\nPress Ctrl-C to stop.",
+        data.display()
+    ));
+}
+
+/// Replaces the address of all interfaces with loopback.
+fn reachable(mut address: SocketAddr) -> SocketAddr {
+    if address.ip().is_unspecified() {
+        address.set_ip(Ipv4Addr::LOCALHOST.into());
+    }
+    address
+}
+
+/// Formats the flags with which a printed command reaches the store of this process.
+fn store_flags(config: &DevConfig, listeners: &[(&'static str, SocketAddr)]) -> String {
+    let store = reachable(address_of(listeners, "store-grpc").unwrap_or(config.listen_store));
+    let mut flags = CredentialArgs(config.credentials.clone()).arguments();
+    // Without the flag, the variable would lead the command to another store.
+    if store != DevConfig::default().listen_store || env::var_os("SWITCHBOARD_STORE").is_some() {
+        flags.splice(..0, ["--store".to_owned(), store.to_string()]);
+    }
+    flags.iter().map(|flag| format!(" {}", quote_argument(flag))).collect()
+}
+
+/// Formats the `--token` flag for a printed `switchboard device` command. The value is a shell
+/// command substitution that mints the token.
+fn token_flag(config: &DevConfig, user: &str, key: &Path) -> String {
+    let flag = |name, value: Option<&String>| {
+        value.map_or_else(String::new, |value| format!(" --{name} {}", quote_argument(value)))
+    };
+    let gateway = &config.servers.gateway;
+    let claims = [
+        flag("issuer", gateway.auth_issuer.first()),
+        flag("audience", gateway.auth_audience.first()),
+        flag("user-claim", gateway.auth_user_claim.as_ref()),
+    ]
+    .concat();
+    let key = std::path::absolute(key).unwrap_or_else(|_| key.to_owned());
+    let key = quote_argument(&key.display().to_string());
+    format!(" --token \"$(switchboard token mint --user {user} --key {key}{claims})\"")
 }

@@ -1,23 +1,30 @@
 //! `switchboard directory`: opens a store, and serves its directory on standard input and output.
+//! It also stops when its parent process dies, even if its input has not ended.
 
-mod lifetime;
-
-use std::num::NonZero;
-use std::os::fd::AsFd as _;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
-use std::time::Instant;
+use std::{
+    io::{self, IsTerminal as _},
+    num::NonZero,
+    os::{fd::AsFd as _, unix::process::parent_id},
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
 
 use clap::Args;
 use serde::{Deserialize, Serialize};
-use switchboard_engine::log::LogOpenError;
-use switchboard_engine::{AsyncStore, Directory, DirectoryError, Options, Store, StoreOpenError};
+use switchboard_engine::{
+    AsyncStore, Directory, DirectoryError, Options, Store, StoreOpenError, log::LogOpenError,
+};
 use switchboard_output::{CommandError, ErrorContext};
 use switchboard_pipe::{PipeError, PipeServer, limits::WINDOW_DEFAULT};
-use switchboard_process::config::{Config, ConfigSources, Faults};
-use switchboard_process::telemetry::{self, LogConfig};
+use switchboard_process::{
+    config::{Config, ConfigSources, Faults},
+    telemetry::{self, LogConfig},
+};
 use switchboard_sdk::ClientOptions;
-use tokio::runtime::{Builder, Runtime};
+use tokio::{
+    runtime::{Builder, Runtime},
+    signal::unix::{SignalKind, signal},
+};
 use tokio_util::sync::CancellationToken;
 
 use super::store_client::StoreArgs;
@@ -25,6 +32,8 @@ use super::store_client::StoreArgs;
 /// How long `directory --data` waits for another process to close the store.
 const DATA_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 const DATA_LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How often `directory` checks that its parent process lives.
+const PARENT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Serve sessions and mailboxes to a gateway of your own, as lines of JSON
 ///
@@ -57,7 +66,7 @@ impl DirectoryCommand {
         // 31, and under load some connections then wait for seconds.
         let runtime = Builder::new_current_thread().global_queue_interval(2).enable_all().build();
         let runtime = runtime.context("cannot start the async runtime")?;
-        let stop = lifetime::follow_parent(&runtime).context("cannot handle signals")?;
+        let stop = follow_parent(&runtime).context("cannot handle signals")?;
         let result = match &self.data {
             Some(dir) => self.serve_embedded(dir, &runtime, stop),
             None => self.serve_cluster(&runtime, stop),
@@ -141,4 +150,38 @@ fn start_logging() -> Result<(), CommandError> {
     let variables = ConfigSources::new().process_environment().load::<LogVariables>();
     let variables = variables.map_err(CommandError::usage)?;
     telemetry::init(&variables.log).map(drop).context("cannot set up logging")
+}
+
+/// Returns a token that is cancelled at SIGTERM, and when the parent process has died.
+///
+/// Returns a token that is cancelled by a signal, or when the parent process dies.
+///
+/// A terminal sends SIGINT and SIGHUP to the gateway and to its child. The gateway may still need its
+/// child to shut down, so these signals count only if a person types the lines.
+fn follow_parent(runtime: &Runtime) -> io::Result<CancellationToken> {
+    let _entered = runtime.enter();
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut hangup = signal(SignalKind::hangup())?;
+    let is_typed = io::stdin().is_terminal();
+    let parent = parent_id();
+    let stop = CancellationToken::new();
+    let trigger = stop.clone();
+    tokio::spawn(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv(), if is_typed => {}
+            _ = hangup.recv(), if is_typed => {}
+            () = wait_for_death_of(parent) => tracing::info!("the parent process has ended"),
+        }
+        trigger.cancel();
+    });
+    Ok(stop)
+}
+
+/// The input does not end with the parent if a worker that the parent has forked keeps it open.
+async fn wait_for_death_of(parent: u32) {
+    while parent_id() == parent {
+        tokio::time::sleep(PARENT_POLL_INTERVAL).await;
+    }
 }

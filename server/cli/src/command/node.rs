@@ -1,21 +1,25 @@
 //! `node list|add|remove|drain`: the store nodes of a cluster.
 
-mod catch_up;
-mod drain;
-mod membership;
+use std::{fmt, time::Instant};
 
 use clap::{Args, Subcommand};
 use comfy_table::Table;
+use serde::Serialize;
 use serde_json::{Value, json};
-use switchboard_api::v1::ShardInfo;
-use switchboard_output::format::{format_bytes, format_minute, format_option};
-use switchboard_output::{CommandError, OutputFormat, row, table};
+use switchboard_api::v1::{
+    CatchUpStatus, DrainNodeRequest, NodeInfo, ShardInfo, catch_up_status::Phase,
+};
+use switchboard_output::{
+    CommandError, OutputFormat,
+    format::{format_bytes, format_minute, format_option},
+    object, print_json_line, print_line, row, table,
+};
 use switchboard_process::telemetry;
 use switchboard_sdk::Client;
 use switchboard_store::view::{ClusterView, NodeView};
 
-pub(super) use self::catch_up::ReplicaCatchUp;
 use super::{cluster_poll::ClusterState, store_client::StoreArgs};
+use crate::command::moves::{MoveProgress, PlacementGoal};
 
 /// List, add, drain and remove store nodes
 #[derive(Debug, Subcommand)]
@@ -26,9 +30,9 @@ use super::{cluster_poll::ClusterState, store_client::StoreArgs};
   switchboard node remove 2")]
 pub(crate) enum NodeCommand {
     List(NodeListArgs),
-    Add(membership::NodeAddArgs),
-    Remove(membership::NodeRemoveArgs),
-    Drain(drain::NodeDrainArgs),
+    Add(NodeAddArgs),
+    Remove(NodeRemoveArgs),
+    Drain(NodeDrainArgs),
 }
 
 /// List the store nodes with their health, replicas and values
@@ -127,6 +131,209 @@ pub(super) fn build_node_table(view: &ClusterView) -> Table {
     table
 }
 
+/// Add a new store node to the cluster; `shard rebalance` then gives it replicas
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  switchboard node add 4 10.0.0.4:7400
+  switchboard node add 4 10.0.0.4:7400 --zone rack-b
+  switchboard node add 4 10.0.0.4:7400 --lost-disk --wait
+
+The node must be running on an empty data directory: `switchboard store --data DIR --node-id 4`.
+The id of a removed node cannot be used again. Replicas of a shard are placed in different zones
+if possible.")]
+pub(crate) struct NodeAddArgs {
+    /// Id of the node, as passed to it by --node-id
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    id: u64,
+    /// Address that the node advertises, as host:port
+    address: String,
+    /// Failure domain of the node, such as a rack, a power supply or a data centre
+    #[arg(long, value_name = "Z", default_value = "")]
+    zone: String,
+    /// Confirm that this member has lost its data and restarts with an empty directory
+    #[arg(long)]
+    lost_disk: bool,
+    /// Show the moves until the node has its replicas back
+    #[arg(long, requires = "lost_disk")]
+    wait: bool,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+/// Permanently remove a drained node from the cluster
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  switchboard node drain 2 --wait && switchboard node remove 2
+
+This command refuses to remove a node that still has replicas, because their shards would have
+fewer copies. After the removal, stop the process of the node. Its data directory is then
+useless, and its id cannot be used again.")]
+pub(crate) struct NodeRemoveArgs {
+    /// Id of the node
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    id: u64,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+impl NodeAddArgs {
+    async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
+        let client = self.store.connect_to_majority().await?;
+        // Adding a member again updates its address and zone.
+        let map = client.shard_map().await?;
+        let is_member = map.nodes.iter().any(|node| node.node_id == self.id);
+        let state = if is_member { "updated" } else { "added" };
+        let node = NodeInfo { node_id: self.id, address: self.address };
+        let placement_version = client.add_node(node, &self.zone, self.lost_disk).await?;
+        let replicas = count_replicas(self.id, &map.placement);
+        if self.wait {
+            // Progress goes to standard error, so that the result stays one JSON object.
+            let mut progress = MoveProgress::new(&client, OutputFormat::Table, replicas).await;
+            PlacementGoal::Readmission(self.id).follow(&client, &mut progress).await?;
+        } else if self.lost_disk {
+            print_obstacles(&client).await;
+        }
+        let next_step = if self.lost_disk && replicas > 0 && !self.wait {
+            "\nthe node copies its replicas from other nodes; `switchboard shard list` shows the \
+             progress"
+        } else if replicas == 0 {
+            "\nthe node has no replicas yet; `switchboard shard rebalance` gives it its share\n\
+             if it replaces a failed node, run `switchboard node drain FAILED_ID --wait` instead"
+        } else {
+            ""
+        };
+        print_change(output, self.id, state, placement_version, next_step)
+    }
+}
+
+impl NodeRemoveArgs {
+    async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
+        let client = self.store.connect_to_majority().await?;
+        let placement_version = client.remove_node(self.id).await?;
+        print_change(output, self.id, "removed", placement_version, "")
+    }
+}
+
+fn print_change(
+    output: OutputFormat,
+    node_id: u64,
+    state: &str,
+    placement_version: u64,
+    next_step: &str,
+) -> Result<(), CommandError> {
+    let placement_version_str = placement_version.to_string();
+    output.print(&object! { node_id, state, placement_version, placement_version_str }, |_| {
+        let mut table = table(["node", "state", "placement"]);
+        table.add_row(row![node_id, state, placement_version]);
+        format!("{table}{next_step}")
+    })
+}
+
+/// Move all replicas of a node to other nodes, so that it can be removed
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  switchboard node drain 2                  start the drain and return
+  switchboard node drain 2 --wait           show the moves until the node is empty
+  switchboard node drain 2 --undo           keep the replicas that have not moved yet
+
+The cluster serves requests during a drain. A drain is refused if the other nodes cannot take
+the replicas: each replica of a shard needs its own node. No drain is needed for a restart: a
+node that is stopped hands its leadership to others.")]
+pub(crate) struct NodeDrainArgs {
+    /// Id of the node
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    id: u64,
+    /// Cancel the drain
+    #[arg(long, conflicts_with = "wait")]
+    undo: bool,
+    /// Show the moves until the node is empty
+    #[arg(long)]
+    wait: bool,
+    /// Move replicas although a target lacks memory or disk space, or one zone gets a majority
+    #[arg(long, conflicts_with = "undo")]
+    force: bool,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+impl NodeDrainArgs {
+    async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
+        let started = Instant::now();
+        let client = self.store.connect_to_majority().await?;
+        let replicas = count_replicas(self.id, &client.shard_map().await?.placement);
+        let request = DrainNodeRequest { node_id: self.id, undo: self.undo, force: self.force };
+        let placement_version = client.drain_node_with(request).await?;
+        let mut state = if self.undo { "active" } else { "draining" };
+        let mut moved = None;
+        let mut seconds = None;
+        if self.wait {
+            let mut progress = MoveProgress::new(&client, output, replicas).await;
+            PlacementGoal::Drain(self.id).follow(&client, &mut progress).await?;
+            moved = Some(replicas);
+            seconds = Some(started.elapsed().as_secs_f64());
+            state = "empty";
+        } else {
+            print_obstacles(&client).await;
+        }
+        let node_id = self.id;
+        let placement_version_str = placement_version.to_string();
+        let drained = object! {
+            event: "end", node_id, state, placement_version, placement_version_str, moved, seconds,
+        };
+        if output == OutputFormat::Json {
+            // With `--wait`, the output is JSON lines, and this object is the last line.
+            return print_json_line(&drained);
+        }
+        let moved = moved.map_or_else(String::new, |moved| moved.to_string());
+        let seconds = seconds.map_or_else(String::new, |s| format!("{s:.1}"));
+        let row = row![node_id, state, moved, seconds];
+        output.print_row(&drained, ["node", "state", "moved", "seconds"], row)?;
+        print_line(&match state {
+            "empty" => format!("`switchboard node remove {node_id}` removes the node permanently"),
+            "draining" => format!("`switchboard node drain {node_id} --wait` shows the progress"),
+            _ => "the node keeps its replicas; moves that have started are completed first"
+                .to_owned(),
+        })
+    }
+}
+
+#[derive(Debug, Serialize)]
+pub(crate) struct ReplicaCatchUp {
+    node_id: u64,
+    /// `None` for the meta group.
+    shard: Option<u32>,
+    phase: String,
+    snapshot_bytes: u64,
+    sent_bytes: u64,
+    entries_behind: u64,
+    #[serde(skip)]
+    activity: String,
+}
+
+impl ReplicaCatchUp {
+    pub(crate) fn new(status: &CatchUpStatus) -> Self {
+        let CatchUpStatus { node_id, shard, snapshot_bytes, sent_bytes, entries_behind, .. } =
+            *status;
+        let size = snapshot_bytes.div_ceil(1 << 20);
+        let sent = sent_bytes >> 20;
+        let activity = match status.phase() {
+            Phase::Export => format!("its leader writes a snapshot, {size} MiB so far"),
+            Phase::Transfer => format!("{sent} of {size} MiB of a snapshot are sent"),
+            Phase::Install => format!("it installs a snapshot of {size} MiB"),
+            Phase::Log => format!("{entries_behind} entries are left"),
+        };
+        let phase = status.phase().as_str_name().to_lowercase();
+        Self { node_id, shard, phase, snapshot_bytes, sent_bytes, entries_behind, activity }
+    }
+}
+
+impl fmt::Display for ReplicaCatchUp {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let group = self.shard.map_or("the meta group".to_owned(), |it| format!("shard {it}"));
+        write!(f, "node {} catches up on {group}: {}", self.node_id, self.activity)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use switchboard_api::v1::{NodeInfo, NodeState, StatusResponse, list_nodes_response};
@@ -166,5 +373,19 @@ mod tests {
         let text = build_node_table(&view).to_string();
         assert!(text.contains(" - ") && !text.contains("0 MiB"), "{text}");
         assert!(text.contains("until 1970-01-01 00:00 UTC"), "{text}");
+    }
+
+    #[test]
+    fn a_transfer_is_shown_in_mebibytes() {
+        let status = CatchUpStatus {
+            shard: Some(0),
+            node_id: 3,
+            phase: Phase::Transfer.into(),
+            snapshot_bytes: 40 << 20,
+            sent_bytes: 7 << 20,
+            entries_behind: 900,
+        };
+        let text = ReplicaCatchUp::new(&status).to_string();
+        assert_eq!(text, "node 3 catches up on shard 0: 7 of 40 MiB of a snapshot are sent");
     }
 }

@@ -111,14 +111,19 @@ impl Setting {
     pub(super) fn help(&self, settings: &[Setting]) -> String {
         let lines = |doc: &'static str| doc.lines().take_while(|line| !line.is_empty());
         let text: String = lines(self.declaration.doc).chain(lines(self.note)).collect();
-        let convert = |(index, part): (usize, &str)| {
-            if index % 2 == 0 {
-                return part.to_owned();
+        let mut help = String::new();
+        for (index, part) in text.trim().trim_end_matches('.').split('`').enumerate() {
+            let is_code = index % 2 == 1;
+            if !is_code {
+                help += part;
+                continue;
             }
-            let flag = settings.iter().find(|it| it.key == part).and_then(Setting::long_flag);
-            flag.map_or_else(|| format!("`{part}`"), |flag| format!("--{flag}"))
-        };
-        text.trim().trim_end_matches('.').split('`').enumerate().map(convert).collect()
+            match settings.iter().find(|it| it.key == part).and_then(Setting::long_flag) {
+                Some(flag) => help += &format!("--{flag}"),
+                None => help += &format!("`{part}`"),
+            }
+        }
+        help
     }
 }
 
@@ -158,7 +163,11 @@ fn read_flags(matches: &ArgMatches, settings: &[Setting]) -> Value {
     let mut values = Value::Object(Map::new());
     for setting in settings {
         if let Some(value) = setting.read_flag(matches) {
-            *setting.key.split('.').fold(&mut values, |section, name| &mut section[name]) = value;
+            let mut place = &mut values;
+            for name in setting.key.split('.') {
+                place = &mut place[name];
+            }
+            *place = value;
         }
     }
     values

@@ -4,13 +4,12 @@
 //!  store ──poll──▶ PollResult ──▶ ClusterSample ──next──▶ keeps the last figures of silent nodes
 //!                                       │ compute_apply_rates(before, after)
 //!                                       ▼
-//!                     view (on a terminal) or print (one sample)
+//!                     view (on a terminal) or print_sample
 //! ```
 //!
 //! All figures come from the store; none is estimated.
 
 mod panes;
-mod print;
 mod rates;
 mod sample;
 mod terminal;
@@ -18,14 +17,18 @@ mod terminal;
 mod test_cluster;
 mod view;
 
-use std::io::IsTerminal;
-use std::time::Duration;
+use std::{io::IsTerminal, time::Duration};
 
 use clap::Args;
+use comfy_table::Table;
+use panes::Pane;
+use sample::ClusterSample;
 use switchboard_loadgen::options::seconds_between;
-use switchboard_output::{CommandError, OutputFormat};
+use switchboard_output::{CommandError, OutputFormat, format::format_bytes, row, table};
+use switchboard_process::telemetry::printable_line;
 
 use super::store_client::StoreArgs;
+use crate::command::{cluster_poll::poll_once, store_figures::describe_store};
 
 /// Shortest and longest time between two samples, in seconds. Each sample asks every node.
 const INTERVAL_SECONDS: (f64, f64) = (0.1, 3_600.0);
@@ -68,7 +71,7 @@ impl TopCommand {
         if let Some(reason) = reason {
             eprintln!("{reason}: printing one sample, as with --once");
         }
-        print::print_sample(&self.store, output).await
+        print_sample(&self.store, output).await
     }
 }
 
@@ -77,9 +80,58 @@ fn parse_interval(text: &str) -> Result<f64, String> {
     seconds_between(min, max)(text)
 }
 
+/// Polls the store once and prints the result.
+async fn print_sample(store: &StoreArgs, output: OutputFormat) -> Result<(), CommandError> {
+    let client = store.connect_to_majority().await?;
+    let sample = ClusterSample::new(poll_once(&client).await);
+    if let Some(error) = &sample.faults.store {
+        return Err(CommandError::new(error.clone()));
+    }
+    output.print(&sample, |sample| {
+        let mut text = format!("{}\n{}", describe_store(&sample.store), totals_table(sample));
+        let panes = Pane::ALL.map(|pane| pane.content(sample, None));
+        for content in panes.into_iter().filter(|content| !content.rows.is_empty()) {
+            let mut table = table(content.header);
+            table.add_rows(content.rows.into_iter().map(|(_, cells)| cells));
+            text += &format!("\n{table}");
+        }
+        for alarm in &sample.totals.alarms {
+            text += &format!("\nalarm: {}", printable_line(alarm));
+        }
+        text
+    })
+}
+
+fn totals_table(sample: &ClusterSample) -> Table {
+    let totals = &sample.totals;
+    let or_unknown = |value: Option<String>| value.unwrap_or_else(|| "unknown".to_owned());
+    let mut columns = vec!["nodes up", "shards led", "moves", "alarms"];
+    let mut cells = Vec::from(row![
+        format!("{}/{}", totals.nodes_up, totals.nodes),
+        format!("{}/{}", totals.shards_with_leader, totals.shards),
+        or_unknown(totals.moves.map(|count| count.to_string())),
+        totals.alarms.len()
+    ]);
+    if sample.store.has_messenger {
+        columns.extend(["sessions", "messages", "bytes", "connections"]);
+        cells.extend(row![
+            totals.sessions,
+            totals.messages,
+            format_bytes(totals.message_bytes),
+            or_unknown(totals.connections.map(|count| count.to_string()))
+        ]);
+    }
+    let mut table = table(columns);
+    table.add_row(cells);
+    table
+}
+
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{
+        test_cluster::{TestNode, poll_result},
+        *,
+    };
 
     #[test]
     fn an_interval_has_bounds() {
@@ -88,5 +140,17 @@ mod tests {
         for wrong in ["", "x", "0", "0.09", "-1", "3601", "inf", "NaN"] {
             assert!(parse_interval(wrong).is_err(), "{wrong}");
         }
+    }
+
+    #[test]
+    fn totals_distinguish_zero_from_unknown() {
+        let sample = ClusterSample::new(poll_result(1, &[TestNode::new(1).applied(70)]));
+        let text = totals_table(&sample).to_string();
+        assert!(text.contains("1/1") && text.contains("2/2"), "{text}");
+        assert!(text.contains("140") && text.contains("35.0 KiB"), "{text}");
+        let mut result = poll_result(1, &[TestNode::new(1)]);
+        result.moves = Err("no leader".to_owned());
+        let text = totals_table(&ClusterSample::new(result)).to_string();
+        assert!(text.contains("unknown"), "{text}");
     }
 }

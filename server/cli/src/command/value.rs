@@ -1,33 +1,43 @@
 //! `value get|put|delete|list|watch|import`: the key-value store.
 
 mod embedded;
-mod import;
 
-use std::io::{IsTerminal as _, Read as _, Write as _};
-use std::path::PathBuf;
-use std::time::Duration;
+use std::{
+    io::{IsTerminal as _, Read as _, Write as _},
+    path::PathBuf,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use switchboard_api::limits::VALUE_BYTES_MAX;
-use switchboard_api::v1::value_write::Operation;
-use switchboard_api::v1::{
-    ScanValuesRequest, StoredValue, ValueKind, ValueRef, ValueWrite, WriteOutcome,
+use switchboard_api::{
+    limits::{NAMESPACE_BYTES_MAX, VALUE_BYTES_MAX},
+    v1::{
+        ScanValuesRequest, StoredValue, ValueKind, ValueRef, ValueWrite, WriteOutcome,
+        value_write::Operation,
+    },
+    validate,
 };
-use switchboard_api::validate;
 use switchboard_engine::{Fields, SortedSet};
-use switchboard_output::format::{encode_base64, format_time, format_user, parse_user};
+use switchboard_import::{
+    NOTES_PREFIX, copy_database,
+    redis_client::{PASSWORD_VARIABLE, RedisAddress},
+    survey_database,
+};
 use switchboard_output::{
-    CommandError, ErrorContext as _, OutputFormat, print_json_line, print_line, row, table,
+    CommandError, ErrorContext as _, OutputFormat,
+    format::{encode_base64, format_time, format_user, parse_user},
+    print_json_line, print_line, row, table,
 };
 use switchboard_process::config::TimeUnit;
 use switchboard_sdk::Client;
 
-use self::import::ValueImportArgs;
 use super::store_client::StoreArgs;
 
 const DATA_KEYS: [&str; 2] = ["text", "data_base64"];
+/// How long `value import` waits for a connection to the store, or for a reply.
+const IMPORT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Read and write the key-value store
 #[derive(Debug, Subcommand)]
@@ -353,4 +363,52 @@ fn describe(key: &[u8], value: &StoredValue) -> Value {
         "version_str": value.version.to_string(),
         "expires_at_ms": Some(value.expires_at_ms).filter(|at_ms| *at_ms > 0),
     })
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ValueImportArgs {
+    /// Redis or Valkey to copy from; `rediss` uses TLS. The password can also be in REDISCLI_AUTH
+    // The command parses it, because an error of clap would print the password.
+    #[arg(long, value_name = "URL")]
+    from: String,
+    /// Namespace to copy into [default: that of the database in --from]
+    #[arg(long, value_name = "NAME")]
+    namespace: Option<String>,
+    /// Copy nothing: name the keys, and the commands in the statistics of Redis, that would not work
+    #[arg(long)]
+    dry_run: bool,
+    /// Copy hashes whose fields expire (HEXPIRE); such a field then stays as long as its hash
+    #[arg(long)]
+    drop_field_lifetimes: bool,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+impl ValueImportArgs {
+    async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
+        let password = std::env::var(PASSWORD_VARIABLE).ok();
+        let address = RedisAddress::parse("--from", &self.from, password)?;
+        let database = address.database.unwrap_or(0);
+        let namespace = choose_namespace(self.namespace, database)?;
+        if self.dry_run {
+            return survey_database(&address, self.drop_field_lifetimes, output).await;
+        }
+        let client = self.store.connect_with_timeout(IMPORT_TIMEOUT).await?;
+        copy_database(&address, client, namespace, self.drop_field_lifetimes, output).await
+    }
+}
+
+fn choose_namespace(given: Option<String>, database: u32) -> Result<String, CommandError> {
+    let bytes_max = NAMESPACE_BYTES_MAX - NOTES_PREFIX.len();
+    match given {
+        None if database == 0 => Ok(String::new()),
+        None => Ok(database.to_string()),
+        Some(name) if name == "0" => Err(CommandError::usage(
+            "invalid --namespace 0: the namespace of database 0 is the default one, --namespace ''",
+        )),
+        Some(name) if name.len() > bytes_max => Err(CommandError::usage(format!(
+            "invalid --namespace `{name}`: an import takes up to {bytes_max} bytes"
+        ))),
+        Some(name) => Ok(name),
+    }
 }

@@ -1,18 +1,24 @@
-//! Runs workers on every connection and collects the results.
+//! Runs workers on every connection, shows their progress, and collects the results.
 
-use std::future::Future;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::{
+    future::Future,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use clap::Args;
 use tokio::task::JoinSet;
 
-use super::progress::{self, LoadProgress};
-use super::schedule::{CallSchedule, ScheduledCall};
-use super::totals::{CallTotals, LoadCallResult, MeasuredWindow, SharedCallTotals};
-use crate::limits::LOAD_IN_FLIGHT_MAX;
-use crate::options::{number, seconds};
-use crate::usage::processes::{self, ProcessUsage, UsageDelta};
+use super::{
+    schedule::{CallSchedule, ScheduledCall},
+    totals::{CallTotals, LoadCallResult, MeasuredWindow, SharedCallTotals},
+};
+use crate::{
+    limits::LOAD_IN_FLIGHT_MAX,
+    options::{number, seconds},
+    progress::Progress,
+    usage::processes::{self, ProcessUsage, UsageDelta},
+};
 
 /// Minimum length of the measured window.
 const MEASURED_MIN: Duration = Duration::from_millis(100);
@@ -24,6 +30,10 @@ const PAUSE_AFTER_REFUSAL: Duration = Duration::from_millis(5);
 /// Maximum number of `SharedCallTotals` in a run. Using several reduces lock contention between
 /// workers.
 const TOTALS_MAX: usize = 8;
+/// Interval between updates.
+pub(crate) const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between progress lines when standard error is not a terminal.
+const LINE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A connection over which a benchmark makes its calls.
 pub(crate) trait LoadTarget: Send + Sync + 'static {
@@ -168,7 +178,7 @@ async fn observe(
     tokio::time::sleep_until(window.start.into()).await;
     let (servers_before, own_cpu_before) = read_usage();
     while Instant::now() < window.end {
-        let next = (Instant::now() + progress::UPDATE_INTERVAL).min(window.end);
+        let next = (Instant::now() + UPDATE_INTERVAL).min(window.end);
         tokio::time::sleep_until(next.into()).await;
         if !progress.is_hidden() {
             progress.update(&sum_totals(&totals), schedule.count_overdue());
@@ -186,6 +196,66 @@ fn sum_totals(totals: &[Arc<SharedCallTotals>]) -> CallTotals {
         sum.add(&totals.copy());
     }
     sum
+}
+
+/// Shows the rate since the last update, and totals.
+#[derive(Debug)]
+pub(crate) struct LoadProgress {
+    progress: Progress,
+    started: Instant,
+    /// The instant of the last update, and the items done by then.
+    last_update: (Instant, u64),
+}
+
+impl LoadProgress {
+    pub(crate) fn new(run_length: Duration, quiet: bool) -> LoadProgress {
+        let seconds = run_length.as_secs().max(1);
+        let template = "{elapsed_precise} {bar:24} {msg}";
+        let progress = Progress::new(quiet, seconds, template, LINE_INTERVAL);
+        let now = Instant::now();
+        LoadProgress { progress, started: now, last_update: (now, 0) }
+    }
+
+    pub(crate) fn is_hidden(&self) -> bool {
+        self.progress.is_hidden()
+    }
+
+    pub(crate) fn update(&mut self, totals: &CallTotals, calls_overdue: u64) {
+        let now = Instant::now();
+        let (last, items_before) =
+            std::mem::replace(&mut self.last_update, (now, totals.items_since_start));
+        let seconds = (now - last).as_secs_f64().max(1e-3);
+        let rate = totals.items_since_start.saturating_sub(items_before) as f64 / seconds;
+        let elapsed = self.started.elapsed();
+        let prefix = format_args!("{:3.0} s: ", elapsed.as_secs_f64());
+        self.progress.update(
+            elapsed.as_secs(),
+            prefix,
+            format_progress(rate, totals, calls_overdue),
+        );
+    }
+
+    pub(crate) fn clear(&self) {
+        self.progress.clear();
+    }
+}
+
+fn format_progress(rate: f64, totals: &CallTotals, calls_overdue: u64) -> String {
+    let at = |quantile: f64| totals.latency_us.value_at_quantile(quantile) as f64 / 1e3;
+    let mut message = format!("{rate:.0}/s");
+    if totals.calls > 0 {
+        message += &format!(", p50 {:.2} ms, p99 {:.2} ms", at(0.5), at(0.99));
+    } else {
+        message += ", warming up";
+    }
+    if calls_overdue > 0 {
+        message += &format!(", {calls_overdue} calls overdue");
+    }
+    let refused: u64 = totals.refused.values().sum();
+    if refused > 0 {
+        message += &format!(", {refused} refused");
+    }
+    message
 }
 
 #[cfg(test)]
@@ -239,5 +309,16 @@ mod tests {
         let result = run_load(vec![Arc::new(OneSlowCall)], 1, &test_plan(None)).await;
         assert_eq!(result.totals.items, 1);
         assert!(result.measured >= 2 * MEASURED);
+    }
+
+    #[test]
+    fn overdue_calls_and_refusals_are_shown() {
+        let mut totals = CallTotals::new();
+        assert_eq!(format_progress(0.0, &totals, 0), "0/s, warming up");
+        totals.calls = 1;
+        totals.latency_us.saturating_record(1500);
+        totals.refused.insert("OVERLOADED", 7);
+        let line = format_progress(100_000.4, &totals, 3);
+        assert_eq!(line, "100000/s, p50 1.50 ms, p99 1.50 ms, 3 calls overdue, 7 refused");
     }
 }

@@ -5,27 +5,26 @@
 
 mod content;
 mod details;
-mod typed_path;
-mod unsent;
 
 use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 use switchboard_messenger::{
     HistoryPage, LocalMessage, Mark, MarkKind, MessageKey, MessageState, Messenger, MessengerEvent,
-    Timeline, Update,
+    QueuedFile, Timeline, Update,
 };
 use switchboard_output::format::{DeviceName, format_user};
+use switchboard_process::telemetry;
 use tokio::{task::JoinSet, time::Instant};
 
 use super::{
-    super::access::{AccessAction, AccessCommand},
-    super::chat::{ChatMessage, Console, Conversation, DatabaseCommand},
-    EncryptedDevice,
-    notice::key_changed_notice,
-    queued_files::describe_unsent,
+    EncryptedDevice, files::describe_unsent, key_changed_notice, messages::WAITING_ADVICE,
 };
 use crate::error::DeviceError;
+use crate::{
+    access::{AccessAction, AccessCommand},
+    chat::{ChatMessage, Console, Conversation, DatabaseCommand},
+};
 
 /// Number of messages shown at the start and by each `/history`.
 const HISTORY_SHOWN: usize = 20;
@@ -392,6 +391,54 @@ impl EncryptedConversation {
     fn note_printed(&mut self, message: &LocalMessage) {
         if message.state == MessageState::Unread {
             self.unseen.push(message.key.clone());
+        }
+    }
+
+    async fn unsent_messages(&self) -> Result<Vec<LocalMessage>, DeviceError> {
+        let mut messages = self.messenger().unsent_messages().await?;
+        messages.retain(|it| it.conversation == self.with);
+        Ok(messages)
+    }
+
+    async fn queued_files(&self) -> Result<Vec<QueuedFile>, DeviceError> {
+        let mut files = self.messenger().queued_files().await?;
+        files.retain(|it| it.to_user == self.with);
+        Ok(files)
+    }
+
+    /// True if a message or a file of this chat waits. Also notes the progress of an upload.
+    async fn find_unsent(&mut self) -> Result<bool, DeviceError> {
+        // A file leaves the queue after its message is written, so the queue is read first.
+        let files = self.messenger().queued_files().await?;
+        let sent_bytes = files.iter().map(|it| it.sent_bytes).sum();
+        if std::mem::replace(&mut self.sent_bytes, sent_bytes) != sent_bytes {
+            self.progress_at = Instant::now();
+        }
+        let has_file = files.iter().any(|it| it.to_user == self.with && it.failure.is_none());
+        Ok(has_file || !self.unsent_messages().await?.is_empty())
+    }
+
+    /// Fails if anything waits, or if a file of this chat has failed. Prints each unsent item
+    /// that has no line of its own in the chat.
+    async fn check_all_sent(&self) -> Result<(), DeviceError> {
+        let mut files = self.queued_files().await?;
+        let messages = self.unsent_messages().await?;
+        files.retain(|it| it.failure.is_none() || self.own_files.contains(&it.message_id));
+        for file in &files {
+            telemetry::print(&format!("  {}", describe_unsent(file)));
+        }
+        for message in &messages {
+            if self.messenger().message(&message.key).await?.is_none() {
+                let text = message.body.text().unwrap_or_default();
+                telemetry::print(&format!("  not sent yet: {text:?}"));
+            }
+        }
+        let count = files.len() + messages.len();
+        let error = DeviceError::new(format!("messages that were not sent: {count}"));
+        match count {
+            0 => Ok(()),
+            _ if files.iter().any(|it| it.failure.is_some()) => Err(error),
+            _ => Err(error.with_help(WAITING_ADVICE)),
         }
     }
 }

@@ -12,16 +12,13 @@ use switchboard_output::{OutputFormat, object, print_json_line, row};
 use switchboard_process::telemetry;
 use tokio::time::timeout;
 
-use super::{
-    super::{
-        account::DeviceSearchArgs,
-        recv::{DeviceRecvArgs, PrintedMessage},
-        send::DeviceSendArgs,
-    },
-    EncryptedDevice,
-    queued_files::describe_unsent,
-};
+use super::{EncryptedDevice, files::describe_unsent};
 use crate::error::DeviceError;
+use crate::{
+    account::DeviceSearchArgs,
+    recv::{DeviceRecvArgs, PrintedMessage},
+    send::DeviceSendArgs,
+};
 
 /// Advice shown when a message was stored locally but not sent.
 pub(super) const WAITING_ADVICE: &str = "do not write it again: the text is stored, and is sent \
@@ -65,13 +62,8 @@ pub(crate) async fn send(
             device.upload(to, &path, options, wait).await?
         }
         (None, Some(details)) => {
-            device
-                .messenger
-                .send_body(
-                    to,
-                    MessageBody::with_details(&text, &details).map_err(DeviceError::usage)?,
-                )
-                .await?
+            let body = MessageBody::with_details(&text, &details).map_err(DeviceError::usage)?;
+            device.messenger.send_body(to, body).await?
         }
         (None, None) => device.messenger.send(to, text).await?,
     };

@@ -1,6 +1,11 @@
-//! `backup create FILE`
+//! `backup create FILE`, and the names and deletion of files for `backup create DIR --keep N`.
+//! Several clusters may share `DIR`.
 
-use std::path::PathBuf;
+use std::{
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+};
 
 use clap::Args;
 use indicatif::ProgressBar;
@@ -8,20 +13,23 @@ use switchboard_api::v1::{
     self, cluster_service_client::ClusterServiceClient,
     history_service_client::HistoryServiceClient,
 };
-use switchboard_engine::{Clock as _, SystemClock};
-use switchboard_output::format::format_id;
-use switchboard_output::{CommandError, OutputFormat, object, row};
+use switchboard_engine::{Clock as _, SystemClock, backup::BackupReader};
+use switchboard_output::{
+    CommandError, ErrorContext as _, OutputFormat,
+    format::{format_id, format_time, format_with_causes},
+    object, row,
+};
 use switchboard_store::backup_file::{
     BackupClient, BackupSource, BackupSources, BackupStream, create_backup,
 };
 use tonic::{Code, Status};
 
-use super::{
-    new_progress_bar,
-    retention::{name_by_time, remove_older_backups},
-    salvage::back_up_directories,
-};
+use super::{back_up_directories, new_progress_bar};
 use crate::command::store_client::{StoreArgs, channel};
+
+/// A file is named like `switchboard-20270301-140500-123.sbb`.
+const DATED_PREFIX: &str = "switchboard-";
+const DATED_SUFFIX: &str = ".sbb";
 
 /// Back up a running cluster, an embedded store, or what stopped nodes have, to a file
 ///
@@ -140,4 +148,82 @@ impl BackupClient for OperatorBackup {
         self.bar.inc(bytes);
         self.bar.set_message(format!("backing up group {group} of {groups}"));
     }
+}
+
+fn name_by_time(unix_ms: u64) -> String {
+    let time = format_time(unix_ms).replace(['-', ':'], "").replace([' ', '.'], "-");
+    format!("{DATED_PREFIX}{}{DATED_SUFFIX}", time.trim_end_matches("-UTC"))
+}
+
+fn is_dated(name: &str) -> bool {
+    let time = name.strip_prefix(DATED_PREFIX).and_then(|it| it.strip_suffix(DATED_SUFFIX));
+    let is_time = |time: &str| time.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
+    name.len() == name_by_time(1).len() && time.is_some_and(is_time)
+}
+
+/// Deletes older backups of one cluster, and what its killed runs have left. Warns of each other
+/// file with a dated name. Keeps `newest`, even if the clock has gone back.
+fn remove_older_backups(
+    dir: &Path,
+    newest: &Path,
+    cluster_id: [u8; 16],
+    keep: usize,
+) -> Result<(), CommandError> {
+    let mut complete = Vec::new();
+    let mut abandoned = Vec::new();
+    for path in list_sorted(dir).context(format_args!("cannot read {}", dir.display()))? {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let complete_name = name.strip_suffix(".partial");
+        let is_partial = complete_name.is_some();
+        if !is_dated(complete_name.unwrap_or(&name)) || path == newest {
+            continue;
+        }
+        if is_partial && is_being_written(&path) {
+            continue;
+        }
+        // A run that was killed before its first write has left no id, but no data either.
+        if is_partial && path.is_file() && path.metadata().is_ok_and(|file| file.len() == 0) {
+            abandoned.push(path);
+            continue;
+        }
+        match check_cluster(&path, cluster_id) {
+            Ok(()) if is_partial => abandoned.push(path),
+            Ok(()) => complete.push(path),
+            Err(reason) => eprintln!("warning: --keep leaves {}: {reason}", path.display()),
+        }
+    }
+    for path in complete.iter().rev().skip(keep - 1).chain(&abandoned) {
+        fs::remove_file(path).context(format_args!("cannot remove {}", path.display()))?;
+    }
+    Ok(())
+}
+
+fn list_sorted(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut paths = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        paths.push(entry?.path());
+    }
+    paths.sort();
+    Ok(paths)
+}
+
+/// Also true if the file system has no locks, because nothing is known then.
+fn is_being_written(path: &Path) -> bool {
+    path.is_file() && File::open(path).is_ok_and(|file| file.try_lock().is_err())
+}
+
+/// Fails with the reason unless the file is a backup of this cluster.
+fn check_cluster(path: &Path, cluster_id: [u8; 16]) -> Result<(), String> {
+    // Opening a named pipe would block.
+    if !path.is_file() {
+        return Err("it is not a regular file".to_owned());
+    }
+    let mut file = File::open(path).map_err(|error| format!("it cannot be opened: {error}"))?;
+    let backup = BackupReader::new(&mut file)
+        .map_err(|error| format!("its cluster is unknown: {}", format_with_causes(&error)))?;
+    let found = backup.manifest().cluster_id;
+    if found != cluster_id {
+        return Err(format!("it is a backup of another cluster, {}", format_id(&found)));
+    }
+    Ok(())
 }

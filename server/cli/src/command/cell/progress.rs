@@ -8,7 +8,7 @@ use switchboard_output::CommandError;
 use switchboard_process::telemetry;
 use switchboard_sdk::{Client, Error};
 
-use super::losses::{describe_forced_removal, describe_forced_resume};
+use super::{describe_forced_removal, describe_forced_resume};
 use crate::command::confirmation::begin_move;
 
 /// A node may wait for another cell, which waits for a third.

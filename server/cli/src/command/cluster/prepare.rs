@@ -5,21 +5,27 @@ mod added_nodes;
 mod address;
 mod balancer;
 mod folders;
-mod texts;
 
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use switchboard_output::format::quote_argument;
-use switchboard_output::{CommandError, ErrorContext, OutputFormat, object};
-use switchboard_process::tls::{CertificateAuthority, CertificateRole};
-use switchboard_store::generate_api_key;
+use serde_json::json;
+use switchboard_output::{
+    CommandError, ErrorContext, OutputFormat, format::quote_argument, object,
+};
+use switchboard_process::{
+    config::CONFIG_DIR,
+    tls::{CertificateAuthority, CertificateRole},
+};
+use switchboard_store::{generate_api_key, hash_key, hex};
 
-use self::address::{HostAddress, PreparedNode, check_distinct};
-use self::balancer::BalancerConfig;
-use self::folders::{
-    CERTIFICATE_DAYS, DraftFolders, HAPROXY_FOLDER, OPERATOR_FOLDER, issue, write_node,
-    write_private,
+use self::{
+    address::{HostAddress, PreparedNode, check_distinct},
+    balancer::BalancerConfig,
+    folders::{
+        CERTIFICATE_DAYS, DraftFolders, HAPROXY_FOLDER, OPERATOR_FOLDER, issue, write_node,
+        write_private,
+    },
 };
 
 const AUTHORITY_DAYS: u32 = 3_650;
@@ -103,16 +109,16 @@ impl ClusterPrepareArgs {
         let check_password = new_key()?;
 
         let keys = [("redis", password.as_str()), ("haproxy", check_password.as_str())];
-        let founding = texts::founding_settings(&self.node, &keys);
+        let founding = founding_settings(&self.node, &keys);
         for node in &self.node {
-            let config = texts::store_config(node, self.data.as_deref(), &founding);
+            let config = store_config(node, self.data.as_deref(), &founding);
             write_node(root, &authority, node, &self.balancer.certificate_hosts(), &config)?;
         }
 
         issue(&authority, &operator, "operator", CertificateRole::Operator, Vec::new())?;
         write_private(&operator.join("redis-password"), &format!("{password}\n"))?;
         let home = std::path::absolute(self.out.join(OPERATOR_FOLDER)).context("invalid --out")?;
-        write_private(&operator.join("env"), &texts::operator_variables(&self.node, &home))?;
+        write_private(&operator.join("env"), &operator_variables(&self.node, &home))?;
 
         let haproxy = root.join(HAPROXY_FOLDER);
         write_private(&haproxy.join("ca.pem"), &ca)?;
@@ -148,4 +154,74 @@ impl ClusterPrepareArgs {
         ]);
         lines.join("\n")
     }
+}
+
+/// The settings with which `all` nodes found their cluster. `keys` are API keys with their names. The
+/// file gets only their hashes.
+fn founding_settings(all: &[PreparedNode], keys: &[(&str, &str)]) -> String {
+    let peers = all.iter().map(|peer| format!("{}={}", peer.id, peer.grpc_address()));
+    // JSON writes strings and their lists as TOML does.
+    let members = match all {
+        [_] => "single = true".to_owned(),
+        _ => format!("peers = {}", json!(Vec::from_iter(peers))),
+    };
+    let hashes = keys.iter().map(|(name, key)| format!("{name}={}", hex(&hash_key(key))));
+    let hashes = json!(Vec::from_iter(hashes));
+    format!(
+        "
+# These two count only until the cluster has formed. The keys are the passwords of the Redis port.
+{members}
+first_api_keys = {hashes}
+"
+    )
+}
+
+/// `founding` is empty for a node that joins a cluster.
+fn store_config(node: &PreparedNode, data: Option<&str>, founding: &str) -> String {
+    let id = node.id;
+    let name = node.name();
+    let [grpc, http, redis] = node.ports();
+    let listen = node.address.listen_address(grpc);
+    let listen_resp = node.address.listen_address(redis);
+    // Nodes on several loopback addresses of one machine need an HTTP address each.
+    let http_host = if listen.ip().is_loopback() { listen.ip() } else { [127, 0, 0, 1].into() };
+    let http = std::net::SocketAddr::new(http_host, http);
+    let advertise = node.grpc_address();
+    let data = json!(data.map_or_else(|| format!("{CONFIG_DIR}data"), str::to_owned));
+    format!(
+        r#"# Node {id}. `switchboard store --config FILE --print-config` shows all settings.
+node_id = {id}
+data = {data}
+{founding}
+# For other nodes, operators, and clients of gRPC.
+listen = "{listen}"
+advertise = "{advertise}"
+cluster_ca = "{CONFIG_DIR}ca.pem"
+cluster_cert = "{CONFIG_DIR}{name}.pem"
+cluster_key = "{CONFIG_DIR}{name}.key"
+
+# For Redis clients.
+listen_resp = "{listen_resp}"
+tls_resp_cert = "{CONFIG_DIR}{name}.pem"
+tls_resp_key = "{CONFIG_DIR}{name}.key"
+
+# The console, the metrics and the HTTP API, without TLS.
+http = "{http}"
+"#
+    )
+}
+
+/// A shell script that sets the variables of operators' commands. `folder` has the certificate.
+fn operator_variables(nodes: &[PreparedNode], folder: &Path) -> String {
+    let store = Vec::from_iter(nodes.iter().map(PreparedNode::grpc_address)).join(",");
+    let store = quote_argument(&store);
+    let folder = quote_argument(&folder.display().to_string());
+    format!(
+        "# For the commands of an operator. Start no server in a shell that has these variables.
+export SWITCHBOARD_STORE={store}
+export SWITCHBOARD_CLUSTER_CA={folder}/ca.pem
+export SWITCHBOARD_CLUSTER_CERT={folder}/operator.pem
+export SWITCHBOARD_CLUSTER_KEY={folder}/operator.key
+"
+    )
 }

@@ -1,4 +1,5 @@
-//! One sample of a cluster: its view, with the last figures of what does not answer.
+//! One sample of a cluster, with its totals and alarms. A node that does not answer keeps its last
+//! figures.
 //!
 //! Sessions and messages of a shard are counted once, as its leader reports them. Without a leader,
 //! the figures come from the replica that has applied the most entries. If no replica of a shard
@@ -6,20 +7,17 @@
 
 #[cfg(test)]
 mod tests;
-mod totals;
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use serde::Serialize;
 use switchboard_api::v1;
-use switchboard_store::summary::{StoreSummary, TrafficRates};
-use switchboard_store::view::{ClusterView, NodeView, Severity, ShardView, find_problems};
+use switchboard_store::{
+    summary::{StoreSummary, TrafficRates},
+    view::{ClusterView, NodeView, Severity, ShardView, find_problems},
+};
 
-pub(super) use self::totals::ClusterTotals;
-use crate::command::cluster_poll::PollResult;
-use crate::command::gateway_ctl::kind_name;
-use crate::command::moves::MoveStatus;
+use crate::command::{cluster_poll::PollResult, gateway_ctl::kind_name, moves::MoveStatus};
 
 /// Everything that `top` shows.
 #[derive(Debug, Clone, Default, Serialize)]
@@ -264,4 +262,57 @@ impl ProcessSample {
             alarms: info.alarms,
         }
     }
+}
+
+/// Cluster-wide totals, computed from the nodes and processes that answered.
+#[derive(Debug, Clone, Default, Serialize)]
+pub(in crate::command::top) struct ClusterTotals {
+    pub(in crate::command::top) nodes: usize,
+    pub(in crate::command::top) nodes_up: usize,
+    pub(in crate::command::top) shards: usize,
+    pub(in crate::command::top) shards_with_leader: usize,
+    pub(in crate::command::top) sessions: u64,
+    pub(in crate::command::top) messages: u64,
+    pub(in crate::command::top) message_bytes: u64,
+    /// `None` if unknown.
+    pub(in crate::command::top) connections: Option<u64>,
+    /// `None` if unknown.
+    pub(in crate::command::top) moves: Option<usize>,
+    /// Descriptions of everything that needs attention.
+    pub(in crate::command::top) alarms: Vec<String>,
+}
+
+impl ClusterTotals {
+    fn new(sample: &ClusterSample) -> ClusterTotals {
+        let members = || sample.nodes.iter().filter(|node| node.state != "removed");
+        let counted_shards = || sample.shards.iter().filter(|shard| shard.replicas_reachable > 0);
+        let device_connections = |processes: &Vec<ProcessSample>| {
+            let gateways = processes.iter().filter(|process| process.kind == "gateway");
+            gateways.map(|gateway| gateway.connections).sum()
+        };
+        ClusterTotals {
+            nodes: members().count(),
+            nodes_up: members().filter(|node| node.reachable).count(),
+            shards: sample.shards.len(),
+            shards_with_leader: sample.shards.iter().filter(|shard| shard.leader != 0).count(),
+            sessions: counted_shards().map(|shard| shard.sessions).sum(),
+            messages: counted_shards().map(|shard| shard.messages).sum(),
+            message_bytes: counted_shards().map(|shard| shard.message_bytes).sum(),
+            connections: sample.gateways.as_ref().map(device_connections),
+            moves: sample.moves.as_ref().map(Vec::len),
+            alarms: alarms(sample),
+        }
+    }
+}
+
+/// The problems of the cluster, and what this sample lacks.
+fn alarms(sample: &ClusterSample) -> Vec<String> {
+    let silent = sample.shards.iter().filter(|shard| shard.replicas_reachable == 0);
+    let uncounted =
+        silent.map(|it| format!("shard {}: no replica answers, so totals exclude it", it.shard));
+    let faults = [("gateways", &sample.faults.gateways), ("moves", &sample.faults.moves)];
+    let unknown = faults
+        .into_iter()
+        .filter_map(|(what, fault)| Some(format!("cannot list {what}: {}", fault.as_deref()?)));
+    sample.problems.iter().cloned().chain(uncounted).chain(unknown).collect()
 }

@@ -2,7 +2,7 @@
 
 use switchboard_loadgen::cluster_check::CheckedLoad;
 
-use super::probe::ProbedNode;
+use super::ProbedNode;
 
 /// A disk is reported as slow if its median sync time is longer than this. Every write waits for
 /// syncs on a majority of the disks.
@@ -148,7 +148,7 @@ fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::probe::{ProbeQuantiles, ProbedPeer};
+    use super::super::{ProbeQuantiles, ProbedPeer};
     use super::*;
 
     fn quantiles(p50: f64, p99: f64) -> Option<ProbeQuantiles> {

@@ -14,7 +14,7 @@ use super::balancer::BalancerConfig;
 use super::folders::{
     CERTIFICATE_DAYS, DraftFolders, HAPROXY_FOLDER, OPERATOR_FOLDER, write_node, write_private,
 };
-use super::texts;
+use super::{operator_variables, store_config};
 
 /// What a further node takes over from an existing one.
 struct NodeModel {
@@ -47,11 +47,11 @@ pub(super) fn add_nodes(
 
     let draft = DraftFolders::create(out, added.iter().map(PreparedNode::name).collect())?;
     for node in added {
-        let config = texts::store_config(node, data.as_deref(), "");
+        let config = store_config(node, data.as_deref(), "");
         write_node(draft.path(), &authority, node, &model.balancer_hosts, &config)?;
     }
     let home = std::path::absolute(&operator).context("invalid --out")?;
-    write_private(&draft.path().join("env"), &texts::operator_variables(&balancer.nodes, &home))?;
+    write_private(&draft.path().join("env"), &operator_variables(&balancer.nodes, &home))?;
     write_private(&draft.path().join("haproxy.cfg"), &balancer.render())?;
     let folders = draft.publish()?;
     replace_keeping_old(&draft.path().join("env"), &operator.join("env"))?;
