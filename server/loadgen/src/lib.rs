@@ -3,7 +3,7 @@
 //!
 //! | module | measures |
 //! |---|---|
-//! | [`abuse`] | what users feel of accounts that use the protocol as hard as they can |
+//! | [`abuse`] | how accounts that use the protocol as hard as they can affect other users |
 //! | [`mod@bench`] | throughput and latency of claims, look-ups, enqueues, values, and messages between devices |
 //! | [`cluster_check`] | whether a cluster is as fast as expected |
 //! | [`connections`] | the memory of idle connections |
@@ -31,7 +31,6 @@ mod login_tokens;
 pub mod options;
 pub mod process;
 mod progress;
-pub mod redis_protocol;
 pub mod replay;
 pub mod storm;
 pub mod usage;
@@ -39,6 +38,7 @@ mod worker;
 
 pub use error::LoadError;
 pub use login_tokens::{LoginTokens, TokenSigner};
+pub use switchboard_process::redis_protocol;
 
 /// The report of a run. Programs read its serialized form.
 pub trait RunReport: serde::Serialize {
