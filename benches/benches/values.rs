@@ -1,5 +1,5 @@
 //! Measures the calls on values in a mapped store with a million keys, and the indexes that it could
-//! have used instead of its own (`docs/design/values.md`).
+//! have used instead of its own (`docs/design/shard.md#values`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-"""A gateway on plain gRPC, for lines of JSON over TCP. See docs/protocol/store.md."""
+"""A gateway on plain gRPC, for lines of JSON over TCP. See docs/protocol.md."""
 
 # mypy: disable-error-code="import-not-found,import-untyped"
 import asyncio

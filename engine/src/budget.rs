@@ -1,4 +1,4 @@
-//! One budget for all background work of a node or an embedded store (`docs/design/background.md`).
+//! One budget for all background work of a node or an embedded store (`docs/design/shard.md#background-work`).
 //!
 //! ```text
 //!  full load         █···█···█···█···     short pieces, each followed by a longer pause

@@ -1,4 +1,4 @@
-//! Decides when the shards of a data directory are compacted (`docs/design/storage.md`).
+//! Decides when the shards of a data directory are compacted (`docs/design/shard.md#storage`).
 //!
 //! A *compaction* renews the log, and calls [`Shard::compact`] for each shard. Afterwards no file has
 //! data that was deleted before. Checkpoints alone follow the growth of the log, so they free

@@ -1,5 +1,5 @@
 //! The date is log time minus an offset. The offset is replicated, and corrections change it
-//! (`docs/design/time.md`).
+//! (`docs/design/shard.md#time`).
 
 use bytes::{BufMut, BytesMut};
 

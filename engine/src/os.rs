@@ -1,4 +1,4 @@
-//! The system calls that differ between operating systems. `docs/platforms.md` compares them.
+//! The system calls that differ between operating systems. `docs/operations/install.md` compares them.
 //!
 //! Files are synced with [`std::fs::File::sync_data`] everywhere. It calls `fdatasync` on Linux and
 //! Android, `FlushFileBuffers` on Windows, and `F_FULLFSYNC` on Apple's systems, where `fsync`

@@ -1,4 +1,4 @@
-//! The values as the leader's executor sees them (`docs/design/steps.md`). This module has no stable API.
+//! The values as the leader's executor sees them (`docs/design/shard.md#steps`). This module has no stable API.
 //!
 //! ```text
 //!  a step reads   its own effects ─▶ the open round ─▶ the sealed round ─▶ the applied state

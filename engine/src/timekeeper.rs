@@ -1,5 +1,5 @@
 //! Derives log time from clocks, for the embedded store and for the leader of a group
-//! (`docs/design/time.md`).
+//! (`docs/design/shard.md#time`).
 //!
 //! While the clock keeps pace with monotonic time, log time is the clock plus the offset of the
 //! [`Calendar`]. After a step of the clock, log time goes on at the pace of monotonic time. Once

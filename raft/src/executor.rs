@@ -1,4 +1,4 @@
-//! The leader executes steps in order, and commits their effects in rounds (`docs/design/steps.md`).
+//! The leader executes steps in order, and commits their effects in rounds (`docs/design/shard.md#steps`).
 //! This module has no stable API.
 //!
 //! ```text

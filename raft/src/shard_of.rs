@@ -1,7 +1,7 @@
 //! Which shard a user belongs to: the top bits of XXH3-64 (seed 0) of the user's bytes.
 //!
 //! The same function is published as `switchboard_api::shard_of`; tests compare both with the
-//! vectors in `docs/protocol/store.md`. The *top* bits are taken so that doubling the number of
+//! vectors in `docs/protocol.md`. The *top* bits are taken so that doubling the number of
 //! shards splits each shard in two.
 
 use xxhash_rust::xxh3::xxh3_64;
@@ -22,7 +22,7 @@ pub fn shard_of(user: &[u8], shards: u32) -> u32 {
 mod tests {
     use super::*;
 
-    /// The table of `docs/protocol/store.md`: user, hash, and its shard of 4, 16 and 256.
+    /// The table of `docs/protocol.md`: user, hash, and its shard of 4, 16 and 256.
     const VECTORS: &[(&[u8], u64, [u32; 3])] = &[
         (b"alice", 0x4da1_0dd6_1a01_16b0, [1, 4, 77]),
         (b"bob", 0x1403_c0c4_0f49_b8e5, [0, 1, 20]),

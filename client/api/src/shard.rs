@@ -27,7 +27,7 @@ pub fn shard_of(user: &[u8], shards: u32) -> u32 {
 mod tests {
     use super::*;
 
-    /// (user, XXH3-64, shard of 16, shard of 256), published in `docs/protocol/store.md`.
+    /// (user, XXH3-64, shard of 16, shard of 256), published in `docs/protocol.md`.
     /// The hashes agree with the reference implementation.
     const VECTORS: &[(&[u8], u64, u32, u32)] = &[
         (b"a", 0xe6c6_32b6_1e96_4e1f, 14, 230),

@@ -1,4 +1,4 @@
-//! Encryption between devices. `docs/encryption.md` describes what it protects, and the formats.
+//! Encryption between devices. `docs/encryption.md` describes what it protects.
 //!
 //! ```text
 //!  UserKey ── signs ──▶ DeviceList ── names ──▶ DeviceIdentity, one for each device of a user

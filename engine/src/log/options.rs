@@ -38,7 +38,7 @@ impl LogUse {
     }
 }
 
-/// How frames are written; see `docs/design/storage.md`.
+/// How frames are written; see `docs/design/shard.md#storage`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum WriteMethod {
     /// The faster method on this disk. Opening the log measures both methods, which takes some

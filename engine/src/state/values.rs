@@ -1,4 +1,4 @@
-//! The values of a shard (`docs/design/values.md`).
+//! The values of a shard (`docs/design/shard.md#values`).
 //!
 //! ```text
 //!   get ───▶ hash tables, one for each bucket ───┐

@@ -5,7 +5,7 @@
 //! durable. While it exists, only another restore accepts the directory.
 //!
 //! A *snapshot* opens a store beside the process that writes it, without a lock
-//! (`docs/design/storage.md`).
+//! (`docs/design/shard.md#storage`).
 //!
 //! ```text
 //!   a write moves      mapped tail ─▶ log ─▶ checkpoint

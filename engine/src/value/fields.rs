@@ -1,4 +1,4 @@
-//! The fields of a hash, or the members of a set (`docs/design/values.md`).
+//! The fields of a hash, or the members of a set (`docs/design/shard.md#values`).
 //!
 //! They are sorted by name. Each is encoded as its name and then its value, both after their length as
 //! a varint. In memory the encoding is cut into pages, and a change copies only the pages that it

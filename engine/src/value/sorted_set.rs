@@ -1,4 +1,4 @@
-//! Members with scores (`docs/design/values.md`).
+//! Members with scores (`docs/design/shard.md#values`).
 //!
 //! In the log, in files and in messages, a sorted set is [`Fields`] whose values are the scores. In
 //! memory, a second tree has the members in the order of their scores.

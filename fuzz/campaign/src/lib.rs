@@ -1,5 +1,5 @@
 //! The fault campaign: whole systems of real processes get faults under traffic, and clients check
-//! every guarantee from outside. `docs/fault-campaign.md` says how to run and read it.
+//! every guarantee from outside. `docs/testing.md` says how to run and read it.
 //!
 //! ```text
 //!  campaign ──▶ sandbox: a process for each seed, in namespaces of its own

@@ -1,4 +1,4 @@
-//! Keeps the replicas where they belong (`docs/design/membership.md`). One loop at the leader of the meta
+//! Keeps the replicas where they belong (`docs/design/cluster.md#membership`). One loop at the leader of the meta
 //! group compares what should be with what is, and takes the next step.
 //!
 //! ```text

@@ -1,4 +1,4 @@
-//! Keeps the history of the cluster up to date (`docs/design/operations.md`).
+//! Keeps the history of the cluster up to date (`docs/design/cluster.md#events`).
 //!
 //! | events | are recorded by |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! The last events of the cluster, as this node knows them (`docs/design/operations.md`).
+//! The last events of the cluster, as this node knows them (`docs/design/cluster.md#events`).
 //!
 //! Events do not pass through Raft, because they matter most while there is no majority. Each node
 //! records what it sees, and copies the events of the others.

@@ -25,7 +25,7 @@ pub const LOG_LINES_MAX: usize = 4096;
 pub const LOG_FLUSH_MAX: Duration = Duration::from_secs(1);
 
 /// How long a graceful shutdown may take after a signal. This is less than the timeout of 30
-/// seconds that `docs/operations/restart.md` recommends for supervisors.
+/// seconds that `docs/operations/install.md` recommends for supervisors.
 pub const SHUTDOWN_MAX: Duration = Duration::from_secs(25);
 
 /// How often the samples of histograms are aggregated. Without this, memory grows while no client

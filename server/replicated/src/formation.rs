@@ -1,4 +1,4 @@
-//! Brings a running node into its cluster (`docs/design/membership.md`).
+//! Brings a running node into its cluster (`docs/design/cluster.md#membership`).
 //!
 //! ```text
 //!  new:     ask all peers ─▶ all are new and agree ─▶ the lowest id founds the cluster,

@@ -1,4 +1,4 @@
-//! One budget of bytes for the clients of all ports (`docs/design/connections.md`).
+//! One budget of bytes for the clients of all ports (`docs/design/cluster.md#servers`).
 //!
 //! ```text
 //!  ClientBudget ─▶ a ClientAccount for each connection ─▶ a Charge for each call or buffer

@@ -1,4 +1,4 @@
-//! The event loops of a server process, about one for each core (`docs/design/servers.md`).
+//! The event loops of a server process, about one for each core (`docs/design/cluster.md#servers`).
 //!
 //! A loop is one thread with its own run queue, sockets and timers. A task stays on the loop that it
 //! was spawned on, and so do the tasks that it spawns. Waking a task on the same loop needs no system

@@ -1146,7 +1146,7 @@ pub struct LocateResponse {
     #[prost(message, repeated, tag = "3")]
     pub gateways: ::prost::alloc::vec::Vec<GatewayName>,
     /// If it is not empty, it replaces `results` and `gateways`. See "The packed reply" in
-    /// docs/protocol/store.md.
+    /// docs/protocol.md.
     #[prost(bytes = "bytes", tag = "4")]
     pub packed: ::prost::bytes::Bytes,
 }
@@ -10825,7 +10825,7 @@ pub mod count_subscriptions_response {
         pub subscribers: u64,
     }
 }
-/// Steps of one Redis client, for the executor of a shard (`docs/design/steps.md`).
+/// Steps of one Redis client, for the executor of a shard (`docs/design/shard.md#steps`).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RunStepsRequest {
     /// Selects the shard.

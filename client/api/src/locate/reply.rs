@@ -1,5 +1,5 @@
 //! The results of one look-up. In memory, a user has the same bytes as in the packed reply. The byte
-//! table is in `docs/protocol/store.md`.
+//! table is in `docs/protocol.md`.
 
 use std::{fmt, ops::Range};
 

@@ -1,5 +1,5 @@
 //! All that differs between kinds of content: the call that writes each, its rules, and what the
-//! application sees of it. `docs/content.md` says how to add a kind.
+//! application sees of it. `CONTRIBUTING.md` says how to add a kind.
 
 use super::{Attachment, ContentError, CustomContent, InvalidDetails, MessageDetails, MessageKey};
 use crate::{

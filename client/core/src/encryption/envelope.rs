@@ -1,7 +1,7 @@
 //! The format of an encrypted message.
 //!
 //! The content is encrypted once, with a random key. The envelope also contains this key, encrypted
-//! once for each device that may read the message. `docs/encryption.md` has a table of the bytes.
+//! once for each device that may read the message. `docs/file-format.md` has a table of the bytes.
 
 use chacha20poly1305::{
     ChaCha20Poly1305, Nonce,

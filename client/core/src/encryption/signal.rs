@@ -1,4 +1,4 @@
-//! The format and the keys of an encrypted signal. `docs/encryption.md` has a table of the bytes.
+//! The format and the keys of an encrypted signal. `docs/file-format.md` has a table of the bytes.
 //!
 //! Two devices derive the key from their agreement keys. So a signal changes no encryption session,
 //! and nothing has to be stored for it.

@@ -1,4 +1,4 @@
-//! How a cluster grows: by splits and by cells (`docs/design/growth.md`).
+//! How a cluster grows: by splits and by cells (`docs/design/cluster.md#splits-and-cells`).
 //!
 //! A *split* doubles the shards, one shard after the other.
 //!

@@ -129,14 +129,14 @@ fn check_shard_leaders(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
         items.push(Severity::Critical.item(
             problem,
             remedy,
-            "store-failures.md#two-of-three-nodes-are-down",
+            "repair.md#two-of-three-nodes-are-down",
         ));
     }
     if !electing.is_empty() {
         let problem = format!("No leader for {}", list_shards(&electing));
         let remedy = "An election takes about a second. If this lasts, check the disks and the \
                       network with `switchboard cluster check perf`.";
-        items.push(Severity::Critical.item(problem, remedy, "store-failures.md#a-node-has-died"));
+        items.push(Severity::Critical.item(problem, remedy, "repair.md#a-node-has-died"));
     }
 }
 
@@ -148,7 +148,7 @@ fn check_meta_leader(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
     let problem = "The meta group has no leader".to_owned();
     items.push(if is_majority(voters().map(|voter| voter.reachable)) {
         let remedy = "An election takes about a second. Until then, moves wait.";
-        Severity::Warning.item(problem, remedy, "store-failures.md#a-node-has-died")
+        Severity::Warning.item(problem, remedy, "repair.md#a-node-has-died")
     } else {
         let down = voters().filter(|voter| !voter.reachable).map(|voter| voter.node);
         let effect = if view.store.has_messenger {
@@ -157,7 +157,7 @@ fn check_meta_leader(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
             "Nodes, shards and API keys cannot be changed"
         };
         let remedy = format!("{effect}. Start {}.", list_ids("node", down));
-        Severity::Critical.item(problem, remedy, "store-failures.md#two-of-three-nodes-are-down")
+        Severity::Critical.item(problem, remedy, "repair.md#two-of-three-nodes-are-down")
     });
 }
 
@@ -174,23 +174,19 @@ fn check_node_faults(view: &ClusterView, node: &NodeView, items: &mut Vec<Cluste
         let remedy = "A shard refuses new values and messages once most of its nodes are that \
                       full. Free space, enlarge the volume or move shards away. Never delete \
                       files in the data directory.";
-        items.push(Severity::Critical.item(problem, remedy, "store-failures.md#the-disk-is-full"));
+        items.push(Severity::Critical.item(problem, remedy, "repair.md#the-disk-is-full"));
     }
     if node.returning {
         let problem = format!("Node {id} has lost its disk and is getting its replicas back");
         let remedy = "Keep all other nodes running until it has them.";
-        items.push(Severity::Warning.item(
-            problem,
-            remedy,
-            "store-failures.md#a-node-has-lost-its-disk",
-        ));
+        items.push(Severity::Warning.item(problem, remedy, "repair.md#a-node-has-lost-its-disk"));
     }
     let lag = view.replicas_on(id).filter_map(|replica| replica.lag).max().unwrap_or(0);
     if lag >= LAG_ATTENTION_ENTRIES {
         let problem = format!("Node {id} is up to {lag} entries behind");
         let remedy = "After a restart it catches up by itself. Otherwise check its disk and \
                       network with `switchboard cluster check perf`.";
-        items.push(Severity::Warning.item(problem, remedy, "store-failures.md#a-disk-is-slow"));
+        items.push(Severity::Warning.item(problem, remedy, "repair.md#a-disk-is-slow"));
     }
 }
 
@@ -279,9 +275,9 @@ fn check_split(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
         none if none.is_empty() => Severity::Notice.item(
             problem,
             "Moves and backups have to wait for the end.",
-            "split.md#split",
+            "resize.md#split-shards",
         ),
-        failures => Severity::Warning.item(problem, failures, "split.md#failures"),
+        failures => Severity::Warning.item(problem, failures, "resize.md#a-split-is-stalled"),
     };
     items
         .push(ClusterProblem { action: (to > shards).then_some(RemedyAction::AbortSplit), ..item });
@@ -297,7 +293,7 @@ fn check_processes(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
                 "Devices cannot send messages. Start `switchboard {command}`, or read in its log \
                  why it cannot register."
             );
-            items.push(Severity::Warning.item(problem, remedy, "inspect.md#alarms"));
+            items.push(Severity::Warning.item(problem, remedy, "monitor.md#alarms"));
         }
         for process in processes {
             let source = format!("{title} {}", process.name);
@@ -309,7 +305,7 @@ fn check_processes(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
 
 /// The text of an alarm contains its remedy. `label` names the `source` in a line.
 fn alarm_item(source: &str, label: &str, alarm: &str) -> ClusterProblem {
-    let item = Severity::Warning.item(format!("{source} has an alarm"), alarm, "inspect.md#alarms");
+    let item = Severity::Warning.item(format!("{source} has an alarm"), alarm, "monitor.md#alarms");
     let is_failure = REFUSAL_WORDS.iter().any(|words| alarm.contains(words));
     ClusterProblem { line: format!("{label}: {alarm}"), is_failure, ..item }
 }
@@ -323,11 +319,11 @@ fn advise_on_silent_node(view: &ClusterView, node: &NodeView) -> (String, &'stat
         let remedy = "Start it again. If too few nodes can return for a majority, stop the others, \
                       save their data with `switchboard backup create --from DIR FILE`, and restore \
                       that backup.";
-        return (remedy.to_owned(), "store-failures.md#two-of-three-nodes-are-down");
+        return (remedy.to_owned(), "repair.md#two-of-three-nodes-are-down");
     }
     if node.returning {
         let remedy = "Keep it running. It answers again once it is readmitted with its new disk.";
-        return (remedy.to_owned(), "store-failures.md#a-node-has-lost-its-disk");
+        return (remedy.to_owned(), "repair.md#a-node-has-lost-its-disk");
     }
     let remove = format!("`switchboard node remove {id}`");
     let drain = format!("drain this one, and run {remove}");
@@ -351,7 +347,7 @@ fn advise_on_silent_node(view: &ClusterView, node: &NodeView) -> (String, &'stat
             format!("Start it again. If it cannot return, add a node unless one is spare, {drain}.")
         }
     };
-    (remedy, "store-failures.md#a-node-has-died")
+    (remedy, "repair.md#a-node-has-died")
 }
 
 /// A drain needs a majority of the meta group, and of each shard on the node.

@@ -1,5 +1,5 @@
 //! Decides when the chunks of a file that no longer exists are deleted
-//! (`docs/design/positions.md`).
+//! (`docs/design/cluster.md#backups-and-restores`).
 //!
 //! A backup of the store refers to the files that existed when it was made. So the chunks stay until
 //! the last backup before the file's end is `backup_days` old. Three values measure the ages, each

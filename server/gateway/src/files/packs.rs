@@ -1,5 +1,5 @@
 //! How the chunks of a file lie in objects, and why none can be replaced
-//! (`docs/design/devices.md`).
+//! (`docs/design/messenger.md#files`).
 //!
 //! Chunks form groups of [`PACK_CHUNKS`]. The object with the index of a group's first chunk is its
 //! *head*. The head has either the whole group, a *pack*, or only that chunk. In the second case,

@@ -335,7 +335,7 @@ async fn a_permanent_problem_with_keys_is_an_alarm_until_it_is_corrected() {
 /// Each recipe is a section with settings and the claims of a token, and names the user.
 #[tokio::test]
 async fn the_recipes_of_the_manual_work() {
-    let page = include_str!("../../../../docs/identity-providers.md");
+    let page = include_str!("../../../../docs/logins.md");
     let between = |text: &str, start: &str, end: &str| {
         Some(text.split_once(start)?.1.split_once(end)?.0.to_owned())
     };

@@ -1,5 +1,5 @@
 //! Threads that verify the signatures of login tokens, so that the event loop stays free for the
-//! messages of other devices (`docs/design/connections.md`).
+//! messages of other devices (`docs/design/messenger.md#connections`).
 
 use std::{io, sync::Arc, thread};
 

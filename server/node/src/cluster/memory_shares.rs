@@ -1,4 +1,4 @@
-//! Divides the memory of the nodes among the shards (`docs/design/values.md`).
+//! Divides the memory of the nodes among the shards (`docs/design/shard.md#values`).
 //!
 //! Each node has a limit for the values of all its replicas. A shard may grow into what is free on every
 //! node that holds it. Shards have different leaders, which cannot ask each other before a write. So the

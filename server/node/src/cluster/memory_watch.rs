@@ -1,4 +1,4 @@
-//! Watches the real memory of this node and of the others (`docs/design/values.md`).
+//! Watches the real memory of this node and of the others (`docs/design/shard.md#values`).
 //!
 //! The result is the limit for the values of each shard, and whether values may grow at all. Only a leader uses
 //! it, and puts its decision into the log. So replicas agree even while their nodes know different

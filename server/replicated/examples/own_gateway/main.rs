@@ -1,4 +1,4 @@
-//! Runs `gateway.rs` on one of the three stores. See docs/own-gateway.md.
+//! Runs `gateway.rs` on one of the three stores. See docs/directory.md.
 //!
 //! ```text
 //! own_gateway NAME SECRET_FILE LISTEN                      on a `Store` in ./data

@@ -32,7 +32,6 @@ try {
   const single = await Console.open(browser, node(5).url, DESKTOP);
   await single.findKeys("session:00001");
   await single.get("button", "Next page").waitFor();
-  await save(single, "keys", true);
   await single.checkAccessibility();
   await single.page.close();
   stopVisits[1]();

@@ -1,5 +1,5 @@
 //! The index and the parts of a backup, and the record in which a device remembers them.
-//! `docs/recovery.md` has a table of the bytes.
+//! `docs/file-format.md` has a table of the bytes.
 
 use prost::Message as _;
 

@@ -57,7 +57,7 @@ pub(crate) enum CheckCommand {
   switchboard cluster check perf --output json
 
 Nodes must accept operator commands at the addresses that they advertise: with certificates, on
-loopback, or with --insecure. docs/operations/inspect.md lists what is checked.")]
+loopback, or with --insecure. docs/operations/monitor.md lists what is checked.")]
 pub(crate) struct ClusterCheckPerfArgs {
     /// Items per second of each kind of load
     #[arg(long, value_name = "N", default_value_t = 500, conflicts_with = "full",

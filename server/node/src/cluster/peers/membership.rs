@@ -38,7 +38,7 @@ pub enum MembershipFileError {
     /// The file has invalid content.
     #[error(
         "{FILE_NAME} in the data directory is damaged: {reason}; see `A file is damaged` in \
-         docs/operations/store-failures.md"
+         docs/operations/repair.md"
     )]
     Damaged {
         /// What is wrong with the file.

@@ -56,7 +56,7 @@ impl References<'_> {
             }
             UseTree::Glob(_) => {
                 let path = absolute_path(self.module, prefix).or_else(|| self.child(prefix));
-                if let (Some(path), true) = (path.clone(), is_export) {
+                if is_export && let Some(path) = path.clone() {
                     self.found.glob_exports.push(path);
                 }
                 self.found.references.extend(path);
@@ -72,7 +72,7 @@ impl References<'_> {
                     path.push(name);
                 }
                 let path = absolute_path(self.module, &path).or_else(|| self.child(&path));
-                if let (Some(path), true) = (path.clone(), is_export) {
+                if is_export && let Some(path) = path.clone() {
                     self.found.exports.insert(exported, path);
                 }
                 self.found.references.extend(path);
@@ -200,7 +200,10 @@ fn resolve(
 ) -> Option<ModulePath> {
     let known = (0..=path.len()).rev().find(|length| modules.contains_key(&path[..*length]))?;
     let (module, rest) = path.split_at(known);
-    let Some(name) = rest.first().filter(|_| depth > 0) else { return Some(module.to_vec()) };
+    if depth == 0 {
+        return Some(module.to_vec());
+    }
+    let Some(name) = rest.first() else { return Some(module.to_vec()) };
     if let Some(origin) = modules[module].exports.get(name) {
         return resolve(modules, origin, depth - 1);
     }

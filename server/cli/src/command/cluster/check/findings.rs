@@ -1,4 +1,4 @@
-//! Compares measurements with the expected values in `docs/operations/inspect.md`.
+//! Compares measurements with the expected values in `docs/operations/monitor.md`.
 
 use switchboard_loadgen::cluster_check::CheckedLoad;
 
