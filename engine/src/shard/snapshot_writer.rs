@@ -123,6 +123,7 @@ impl<'a> SnapshotWriter<'a> {
     }
 
     fn write_values(&mut self, sections: &mut SectionWriter<'_>) -> Result<(), CheckpointError> {
+        self.snapshot.values.slow_writers_down();
         let may_continue = || self.shard.check_not_being_removed();
         write_values(sections, &self.snapshot.values, may_continue, |record, mut location, out| {
             if location.file == 0 || self.files_to_rewrite.contains(&location.file) {

@@ -17,7 +17,7 @@ use crate::{
         VALUE_PAGE_MAX,
     },
     os::release_freed_memory,
-    state::{DefragmentationProgress, ScanDirection, ValuePage, ValueSubscription},
+    state::{DefragmentationProgress, ScanDirection, ValuePage, ValueSnapshot, ValueSubscription},
     value::{
         FileLocation, NameRange, NamespaceStats, Value, ValueChange, ValueInfo, ValueKey,
         ValueRecord, ValueStats,
@@ -229,6 +229,11 @@ impl Shard {
         let state = self.state.load();
         let table = state.values.table.lock();
         table.is_flushing() || table.has_more_expired(EXPIRED_VALUES_PER_ENTRY, now_ms)
+    }
+
+    /// True while values are replaced faster than a checkpoint writes them.
+    pub(crate) fn is_checkpoint_outrun(&self) -> bool {
+        ValueSnapshot::is_any_outrun(&self.state.load().values)
     }
 
     /// Calls `on_change` for each change under `prefix`. It runs inside `apply`, so it must neither

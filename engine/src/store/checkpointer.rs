@@ -28,6 +28,11 @@ const CANCELLED_BYTES_MIN: u64 = 64 << 20;
 /// Pause after a failed checkpoint. The cause may be temporary.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
+/// A writer that outruns a checkpoint makes at most this many pauses at a time, so a stalled
+/// checkpoint stops no writes.
+const WRITER_PAUSES_MAX: usize = 10;
+const WRITER_PAUSE: Duration = Duration::from_millis(1);
+
 pub(super) struct StoreCheckpointer {
     log: Log,
     checkpoint_bytes: u64,
@@ -102,6 +107,19 @@ impl StoreCheckpointer {
         let _job = self.job.shard.begin_job(Urgency::High);
         self.job.run();
         self.update_reserve();
+    }
+
+    /// Pauses a writer that outruns a checkpoint, because the checkpoint keeps each replaced value in
+    /// memory until it has written it.
+    #[expect(clippy::disallowed_methods, reason = "the pause is the purpose")]
+    pub(super) fn pause_if_outrun(&self) {
+        for _ in 0..WRITER_PAUSES_MAX {
+            if !self.job.shard.is_checkpoint_outrun() {
+                return;
+            }
+            let _hurry = self.log.budget().hurry();
+            thread::sleep(WRITER_PAUSE);
+        }
     }
 
     fn due_bytes(&self) -> u64 {

@@ -160,6 +160,7 @@ impl Committer {
             Err(command) => command,
         };
         self.check_room_for_touch(&command)?;
+        self.checkpointer.pause_if_outrun();
         let needs_space = command.stores_data();
         if needs_space || self.mode == CommitMode::Mapped {
             // A mapped store checks for all writes, because the check also starts due checkpoints.
@@ -248,6 +249,7 @@ impl Committer {
             self.commit_calls(None);
             drop(guard);
             self.checkpointer.checkpoint_if_due();
+            self.checkpointer.pause_if_outrun();
         }
     }
 

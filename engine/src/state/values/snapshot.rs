@@ -13,12 +13,15 @@ use crate::{
 };
 
 /// The part of an open snapshot that the table keeps up to date.
+#[derive(Default)]
 pub(super) struct SnapshotProgress {
     /// A bit for each id that was in use or free when the snapshot began.
     settled: Vec<u64>,
     replaced: Vec<ValueRecord>,
     /// The memory of `replaced`.
     replaced_bytes: u64,
+    /// True once the reader has asked that writers wait for it.
+    slows_writers: bool,
 }
 
 impl SnapshotProgress {
@@ -27,6 +30,13 @@ impl SnapshotProgress {
         let Some(word) = self.settled.get_mut(id as usize / 64) else { return false };
         let bit = 1 << (id % 64);
         std::mem::replace(word, *word | bit) & bit == 0
+    }
+
+    /// True if writes replace records much faster than they leave. Then the values would soon be in
+    /// memory twice.
+    fn is_outrun(&self, value_bytes: u64) -> bool {
+        let usual_bytes = value_bytes / REPLACED_VALUES_DIVISOR;
+        self.replaced_bytes > HOLE_BYTES_MIN + usual_bytes + usual_bytes / 4
     }
 
     pub(super) fn note_change(&mut self, id: RecordId, old: Option<&RecordBlock>) {
@@ -49,9 +59,21 @@ impl ValueSnapshot {
     pub(crate) fn begin(state: &Arc<ValueState>) -> Self {
         let table = &mut *state.table.lock();
         let settled = vec![0; (table.next_id as usize).div_ceil(64)];
-        let progress = SnapshotProgress { settled, replaced: Vec::new(), replaced_bytes: 0 };
+        let progress = SnapshotProgress { settled, ..SnapshotProgress::default() };
         let number = table.snapshots.insert(progress);
         Self { state: Arc::clone(state), number }
+    }
+
+    /// Only for a reader that goes on at the pace of the store's own disk.
+    pub(crate) fn slow_writers_down(&self) {
+        self.state.table.lock().snapshots[self.number].slows_writers = true;
+    }
+
+    /// True if writers should wait for a snapshot of `state`.
+    pub(crate) fn is_any_outrun(state: &ValueState) -> bool {
+        let table = state.table.lock();
+        let mut snapshots = table.snapshots.iter().map(|(_, progress)| progress);
+        snapshots.any(|progress| progress.slows_writers && progress.is_outrun(table.size.memory))
     }
 
     /// Yields each record once, in a few runs that are each in the order of names. A second call yields
@@ -72,10 +94,9 @@ impl ValueSnapshot {
     fn take_replaced(&self, bytes_min: impl FnOnce(u64) -> u64) -> Vec<ValueRecord> {
         let mut table = self.state.table.lock();
         let bytes_min = bytes_min(table.size.memory);
-        let usual_bytes = table.size.memory / REPLACED_VALUES_DIVISOR;
+        let value_bytes = table.size.memory;
         let progress = &mut table.snapshots[self.number];
-        // If writes replace records faster than they leave, the values will soon be in memory twice.
-        if progress.replaced_bytes > HOLE_BYTES_MIN + usual_bytes + usual_bytes / 4 {
+        if progress.is_outrun(value_bytes) {
             hurry_job();
         }
         if progress.replaced_bytes < bytes_min {

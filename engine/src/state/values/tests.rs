@@ -117,7 +117,7 @@ fn the_table_agrees_with_a_sorted_map_through_snapshots_and_reloads() {
 
 #[test]
 #[cfg(not(miri))]
-fn a_snapshot_stops_pausing_when_writes_outrun_it() {
+fn a_checkpoint_that_writes_outrun_hurries_and_slows_them_down() {
     use crate::budget::{BackgroundBudget, Urgency, is_job_urgent};
 
     let state = Arc::new(ValueState::new(0, 0));
@@ -132,8 +132,12 @@ fn a_snapshot_stops_pausing_when_writes_outrun_it() {
         let _job = Arc::new(BackgroundBudget::new(true)).begin_job(Urgency::Normal, u64::MAX);
         let snapshot = ValueSnapshot::begin(&state);
         write(replaced, replaced);
+        assert!(!ValueSnapshot::is_any_outrun(&state), "no writer waits for a backup");
+        snapshot.slow_writers_down();
+        assert_eq!(ValueSnapshot::is_any_outrun(&state), is_outrun);
         assert_eq!(snapshot.take_records().count(), 2_000);
         assert_eq!(is_job_urgent(), is_outrun);
+        assert!(!ValueSnapshot::is_any_outrun(&state));
     }
 }
 
