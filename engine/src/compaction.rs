@@ -1,4 +1,4 @@
-//! Decides when the shards of a data directory are compacted (`docs/design/storage.md`).
+//! Decides when the shards of a data directory are compacted (`docs/design/shard.md#storage`).
 //!
 //! A *compaction* renews the log, and calls [`Shard::compact`] for each shard. Afterwards no file has
 //! data that was deleted before. Checkpoints alone follow the growth of the log, so they free
@@ -15,12 +15,16 @@ use std::{sync::Arc, time::Duration};
 
 use crate::{
     Clock, Shard,
-    limits::{
-        COMPACTION_AFTER_OPEN, COMPACTION_DELAY_ROUNDS, COMPACTION_INTERVAL,
-        COMPACTION_PAUSE_FACTOR, COMPACTION_PAUSE_ROUNDS_MAX, COMPACTION_RETRY_ROUNDS_MAX,
-    },
+    limits::{COMPACTION_AFTER_OPEN, COMPACTION_DELAY_ROUNDS, COMPACTION_INTERVAL},
     log::{Log, SpaceLevel},
 };
+
+/// The pause after a compaction is this many times as long as the compaction.
+const COMPACTION_PAUSE_FACTOR: u64 = 10;
+/// Longest pause after a compaction, in rounds.
+const COMPACTION_PAUSE_ROUNDS_MAX: u64 = 3_600;
+/// The pause after a compaction doubles with each failure in a row, up to this many rounds.
+const COMPACTION_RETRY_ROUNDS_MAX: u64 = 600;
 
 /// Dead data below `checkpoint_bytes` divided by this number is left alone while there is space.
 const DEAD_BYTES_DIVISOR: u64 = 8;
@@ -102,7 +106,8 @@ impl CompactionSchedule {
     /// Notes the end of a compaction. An incomplete one is repeated after a pause.
     pub fn finish(&mut self, is_complete: bool) {
         if is_complete {
-            (self.compacted, self.retry_rounds) = (Some(self.applied), 0);
+            self.compacted = Some(self.applied);
+            self.retry_rounds = 0;
             self.deadline = self.round_at.saturating_add(COMPACTION_INTERVAL);
         } else {
             self.retry_rounds = (2 * self.retry_rounds).clamp(1, COMPACTION_RETRY_ROUNDS_MAX);

@@ -30,7 +30,6 @@ mod hand_over;
 mod header;
 mod messaging;
 mod meta;
-mod restore;
 mod seqlock;
 mod snapshot;
 mod values;
@@ -46,9 +45,10 @@ pub(crate) use messaging::dedup::{
     encode_dedup, encode_dedup_index, encode_ids,
 };
 pub use messaging::device_keys::{LoginStatus, PublishedKeyStatus};
+pub use messaging::logins::RevokedSessions;
 pub use messaging::mailboxes::MailboxStat;
 pub(crate) use messaging::revocations::{Revocations, decode_revocations, encode_revocations};
-pub use messaging::sessions::{CompactUserPresence, RevokedSessions, UserPresence};
+pub use messaging::sessions::{CompactUserPresence, UserPresence};
 pub use messaging::user_map::DeviceSessions;
 pub(crate) use messaging::user_map::{BulkLoader, SessionIndex};
 pub(crate) use messaging::users::{
@@ -75,17 +75,29 @@ use std::{
     },
 };
 
+use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
 use self::{
     messaging::{
         dedup::MessageIdHash,
+        device_keys::ShardDeviceKeys,
         history,
-        user_map::{DeviceWriter, UserHashes, UserMap},
+        logins::ShardLogins,
+        mailboxes::ShardMailboxes,
+        sessions::ShardSessions,
+        user_map::{DeviceWriter, UserHashes, UserMap, UserView},
     },
     values::ValueState,
 };
-use crate::{GroupId, Position, command::Rules};
+use crate::{GroupId, KeyRouting, LogId, Position, ValueKey, command::Rules, planted};
+
+/// The bytes on disk that are assumed for a user, and for a message beyond its body.
+const STORED_RECORD_BYTES: u64 = 64;
+
+/// The values in this namespace say which cluster owns the storage of files. A restored copy must
+/// not inherit them.
+const STORAGE_NAMESPACE: &[u8] = b"switchboard.storage";
 
 /// The hashes of a command that its prefetch has computed.
 #[derive(Clone, Copy, Debug, Default)]
@@ -104,6 +116,8 @@ struct ApplyContext {
     position: Position,
     rules: Rules,
     format: u8,
+    /// The secret key for the hashes of message ids and of other users.
+    dedup_key: [u8; 16],
     group: GroupId,
     is_initialized: bool,
     generation: u8,
@@ -127,13 +141,33 @@ impl ApplyContext {
     }
 }
 
+/// Totals of one group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ShardStats {
+    /// Number of users who have a record.
+    pub users: u64,
+    /// Number of sessions. Sessions of ended gateway incarnations are included until a sweep
+    /// removes them.
+    pub sessions: u64,
+    /// Number of queued messages. Expired messages are included until they are dropped.
+    pub messages: u64,
+    /// Total body bytes of the queued messages.
+    pub message_bytes: u64,
+    /// Number of message ids in the dedup window.
+    pub dedup_ids: u64,
+    /// How long an id currently stays in the dedup window, in milliseconds of log time.
+    pub dedup_horizon_ms: u64,
+    /// Log time: the highest timestamp of an applied entry, Unix milliseconds.
+    pub log_time_ms: u64,
+}
+
 /// The replicated state of one group.
 #[derive(Debug)]
 pub(crate) struct ReplicatedState {
     /// One lock guards the whole header, because readers need several fields as of the same log
     /// entry.
     header: RwLock<GroupHeader>,
-    /// A copy of the header's, which readers get without a lock.
+    /// A copy of the header's range, for readers that take no lock.
     range: AtomicU32,
     users: UserMap,
     pub(crate) values: Arc<ValueState>,
@@ -168,6 +202,37 @@ impl ReplicatedState {
         }
     }
 
+    pub(crate) fn sessions(&self) -> ShardSessions<'_> {
+        ShardSessions { users: &self.users }
+    }
+
+    pub(crate) fn logins(&self) -> ShardLogins<'_> {
+        ShardLogins {
+            header: &self.header,
+            users: &self.users,
+            revocations: &self.revocations,
+            access: &self.access,
+        }
+    }
+
+    pub(crate) fn mailboxes(&self) -> ShardMailboxes<'_> {
+        ShardMailboxes {
+            header: &self.header,
+            users: &self.users,
+            dedup: &self.dedup,
+            access: &self.access,
+            expired_messages: &self.expired_messages,
+        }
+    }
+
+    pub(crate) fn device_keys(&self) -> ShardDeviceKeys<'_> {
+        ShardDeviceKeys { users: &self.users, access: &self.access }
+    }
+
+    pub(crate) fn read_access<R>(&self, read: impl FnOnce(&AccessTable) -> R) -> R {
+        read(&self.access.read())
+    }
+
     /// The index for session look-ups without a lock.
     pub(crate) fn session_index(&self) -> &Arc<SessionIndex> {
         self.users.session_index()
@@ -177,7 +242,7 @@ impl ReplicatedState {
         self.header.read().clone()
     }
 
-    pub(crate) fn applied(&self) -> Option<crate::LogId> {
+    pub(crate) fn applied(&self) -> Option<LogId> {
         self.header.read().applied
     }
 
@@ -189,6 +254,14 @@ impl ReplicatedState {
         self.header.read().calendar.clone()
     }
 
+    pub(crate) fn format(&self) -> u32 {
+        self.header.read().format.into()
+    }
+
+    pub(crate) fn key_routing(&self) -> KeyRouting {
+        self.header.read().key_routing
+    }
+
     pub(crate) fn rules(&self) -> Rules {
         self.header.read().rules
     }
@@ -198,36 +271,14 @@ impl ReplicatedState {
         self.revocations.read().len()
     }
 
-    pub(crate) fn revocation_count_of(&self, user: &bytes::Bytes) -> usize {
+    pub(crate) fn revocation_count_of(&self, user: &Bytes) -> usize {
         self.revocations.read().count_of(user)
     }
 
     pub(crate) fn meta(&self) -> Arc<MetaState> {
         Arc::clone(&self.meta.read())
     }
-}
 
-/// Totals of one group.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ShardStats {
-    /// Number of users who have a record.
-    pub users: u64,
-    /// Number of sessions. Sessions of ended gateway incarnations are included until a sweep
-    /// removes them.
-    pub sessions: u64,
-    /// Number of queued messages. Expired messages are included until they are dropped.
-    pub messages: u64,
-    /// Total body bytes of the queued messages.
-    pub message_bytes: u64,
-    /// Number of message ids in the dedup window.
-    pub dedup_ids: u64,
-    /// How long an id currently stays in the dedup window, in milliseconds of log time.
-    pub dedup_horizon_ms: u64,
-    /// Log time: the highest timestamp of an applied entry, Unix milliseconds.
-    pub log_time_ms: u64,
-}
-
-impl ReplicatedState {
     pub(crate) fn stats(&self) -> ShardStats {
         let totals = self.users.totals();
         let header = self.header();
@@ -246,12 +297,96 @@ impl ReplicatedState {
     /// An estimate of what the state takes in a checkpoint and in body files.
     pub(crate) fn stored_bytes(&self) -> u64 {
         let totals = self.users.totals();
-        let records =
-            (totals.users + totals.mailboxes.messages) * crate::limits::STORED_RECORD_BYTES;
+        let records = (totals.users + totals.mailboxes.messages) * STORED_RECORD_BYTES;
         records + totals.mailboxes.bytes + self.values.table.lock().size.stored
+    }
+
+    /// No message or value expires before the returned time; `None` if nothing expires.
+    pub(crate) fn next_expiry_ms(&self) -> Option<u64> {
+        let values = self.values.table.lock();
+        let value_ms = if values.is_flushing() { Some(0) } else { values.next_expiry_ms() };
+        drop(values);
+        self.users.next_expiries_ms().chain(value_ms).min().filter(|at_ms| *at_ms != u64::MAX)
     }
 
     pub(crate) fn expired_messages(&self) -> u64 {
         self.expired_messages.load(Ordering::Relaxed)
+    }
+}
+
+/// Builds a state from a checkpoint or an export, and updates the locations of moved messages.
+impl ReplicatedState {
+    /// Returns a loader that adds users in the order of a checkpoint, bucket by bucket.
+    pub(crate) fn bulk_load(&self) -> BulkLoader<'_> {
+        self.users.bulk_load()
+    }
+
+    /// Sets everything that a checkpoint or export has besides the header and the users.
+    pub(crate) fn restore_tables(
+        &mut self,
+        dedup: Dedup,
+        revocations: Revocations,
+        access: AccessTable,
+        meta: MetaState,
+    ) {
+        *self.dedup.get_mut() = dedup;
+        *self.revocations.get_mut() = Arc::new(revocations);
+        *self.access.get_mut() = access;
+        *self.meta.get_mut() = Arc::new(meta);
+    }
+
+    /// Gives a restored state a new generation, membership and cluster id. The new log continues
+    /// after `index`, in the term of the backup.
+    pub(crate) fn reset_after_restore(
+        &self,
+        generation: u8,
+        index: u64,
+        membership: Bytes,
+        cluster_id: [u8; 16],
+    ) {
+        if let Ok(namespace) = ValueKey::new(b"", STORAGE_NAMESPACE, b"")
+            && !planted::COPY_OWNS_FILES.is_planted()
+        {
+            self.values.table.lock().remove_all(&namespace, 0);
+        }
+        let mut header = self.header.write();
+        header.generation = generation;
+        header.applied = header.applied.map(|at| LogId::new(at.term, index));
+        header.hand_over.take_if(|it| it.is_move());
+        header.membership = header.applied.map(|at| (at, membership));
+        let mut meta = self.meta.write();
+        let mut next = Arc::unwrap_or_clone(Arc::clone(&meta));
+        next.reset_after_restore(cluster_id, header.last_position());
+        *meta = Arc::new(next);
+    }
+
+    /// Calls `new_location` for each message in a bucket, and updates the message's location if the
+    /// result is `Some`.
+    pub(crate) fn relocate_messages(
+        &self,
+        bucket: usize,
+        new_location: impl Fn(&QueuedMessage) -> Option<MessageLocation>,
+    ) {
+        let has_moved = |message: &QueuedMessage| new_location(message).is_some();
+        let has_moved_record = |user: UserView<'_>| {
+            user.devices().any(|device| {
+                device.mailbox().iter().any(has_moved)
+                    || device.keys().is_some_and(|keys| has_moved(&keys.record))
+            })
+        };
+        let relocate = |message: &mut QueuedMessage| {
+            if let Some(location) = new_location(message) {
+                message.set_location(location);
+            }
+        };
+        self.users.write_bucket(bucket, has_moved_record, |_, user| {
+            user.for_each_device(|device| {
+                device.change_mailbox(|mailbox| mailbox.iter_mut().for_each(relocate));
+                if let Some(mut keys) = device.view().keys() {
+                    relocate(&mut keys.record);
+                    device.set_keys(Some(&keys));
+                }
+            });
+        });
     }
 }

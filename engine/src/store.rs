@@ -24,18 +24,14 @@ pub mod directory;
 mod embedded_directory;
 mod error;
 mod fences;
-mod file_watch;
 mod formats;
 #[cfg(feature = "serde")]
 mod json;
 mod maintenance;
-mod memory_limit;
 mod open;
 mod process;
-mod restore;
 mod scope;
 mod session_listeners;
-mod snapshot;
 mod threads;
 mod time;
 mod turns;
@@ -43,7 +39,7 @@ mod upkeep;
 mod values;
 mod watch;
 
-use std::{path::PathBuf, sync::Arc};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
@@ -59,15 +55,15 @@ pub use values::{ValueIter, Values};
 pub use watch::{AsyncValueWatch, ValueEvent, ValueWatch};
 
 use self::{
-    committer::Committer, embedded_directory::EmbeddedDirectory, threads::StoreThreads,
-    upkeep::StoreUpkeep, watch::WatchedCommitter,
+    committer::Committer, embedded_directory::EmbeddedDirectory, scope::ValueScope,
+    threads::StoreThreads, upkeep::StoreUpkeep, watch::WatchedCommitter,
 };
 
 use crate::{
     Ack, AckReply, CheckpointError, Claim, ClaimReply, Clock, Command, CommandStatus, DeviceId,
-    Enqueue, EnqueueReply, FORMAT_ACCESS, LogId, MailboxStat, Page, Purge, PurgeReply, Release,
-    Reply, Rules, SessionRecord, Shard, ShardStats, SystemClock, Unregister, UnregisterReply,
-    UserPresence,
+    Enqueue, EnqueueReply, Expiry, FORMAT_ACCESS, LogId, MailboxStat, Page, Purge, PurgeReply,
+    Release, Reply, Rules, SessionRecord, Shard, ShardStats, SystemClock, Unregister,
+    UnregisterReply, UserPresence, Value, ValueInfo, ValueStats,
     fs::{Files, RealFiles},
     limits::STORE_CHECKPOINT_BYTES,
     log::LogOptions,
@@ -78,7 +74,7 @@ use crate::{
 enum CommitMode {
     Synced,
     Mapped,
-    /// Only time passes, and only in memory.
+    /// No command changes data. Time still passes, but only in memory.
     ReadOnly,
 }
 
@@ -161,7 +157,7 @@ impl std::fmt::Debug for Options {
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub struct Store {
-    /// There are none with `WriterMode::Stepped`.
+    /// A store with `WriterMode::Stepped` has no threads.
     threads: StoreThreads,
     upkeep: Arc<StoreUpkeep>,
     shard: Arc<Shard>,
@@ -196,8 +192,10 @@ impl Store {
 
     fn check_writable(&self) -> Result<(), StoreError> {
         self.committer.check_process()?;
-        let refusal = StoreError::Refused { status: CommandStatus::Invalid };
-        if self.committer.mode == CommitMode::ReadOnly { Err(refusal) } else { Ok(()) }
+        if self.committer.mode == CommitMode::ReadOnly {
+            return Err(StoreError::Refused { status: CommandStatus::Invalid });
+        }
+        Ok(())
     }
 
     /// Fails if the free disk space is less than the log's reserve. Methods that need disk space
@@ -207,8 +205,58 @@ impl Store {
         Ok(self.committer.check_space()?)
     }
 
-    /// The session directory and the offline queue: connections, messages and presence. The calls on
-    /// sessions and mailboxes below are its parts, and leave epochs, paging and waiting to the caller.
+    /// The values of the default namespace, with all operations.
+    #[must_use]
+    pub fn values(&self) -> Values<'_> {
+        Values { store: self, scope: ValueScope::default() }
+    }
+
+    /// See [`Values::get`].
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>, ValueError> {
+        self.values().get(key)
+    }
+
+    /// See [`Values::put`].
+    pub fn put(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+        expiry: impl Into<Expiry>,
+    ) -> Result<u64, ValueError> {
+        self.values().put(key, value, expiry)
+    }
+
+    /// See [`Values::delete`].
+    pub fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, ValueError> {
+        self.values().delete(key)
+    }
+
+    /// Sets how much memory all values may take, until the store is closed.
+    pub fn set_value_memory_limit(&self, bytes: u64) {
+        if !self.is_forked() {
+            self.upkeep.memory_limit.set(bytes);
+        }
+    }
+
+    /// How much memory all values may take, in bytes.
+    ///
+    /// The default is two thirds of the memory beyond 128 MiB that the machine or the container has.
+    /// It follows a container that is resized. It is lower if the whole process would otherwise take more
+    /// than 90 % of that memory. Outside of Linux it is 4 GiB.
+    #[must_use]
+    pub fn value_memory_limit(&self) -> u64 {
+        self.upkeep.memory_limit.bytes()
+    }
+
+    /// The number of values and the memory that they take.
+    #[must_use]
+    pub fn value_stats(&self) -> ValueStats {
+        self.read_shard(Shard::value_stats).unwrap_or_default()
+    }
+
+    /// The session directory and the offline queue: connections, messages and presence. It is built
+    /// from the calls on sessions and mailboxes below, which leave epochs, paging and waiting to the
+    /// caller.
     #[must_use]
     pub fn directory(&self) -> directory::blocking::Directory {
         directory::blocking::Directory(directory::Directory::new(self.directory.clone()))
@@ -406,6 +454,40 @@ impl Store {
         self.upkeep.file_watch.last_error().or_else(|| self.committer.checkpointer.last_error())
     }
 
+    /// Fails in a forked child. Each call on values makes this check before it takes a lock.
+    #[inline]
+    fn check_process(&self) -> Result<(), ValueError> {
+        if self.is_forked() { Err(ValueError::Forked) } else { Ok(()) }
+    }
+
+    /// False if the value has expired, or if the date has to be corrected first.
+    #[inline]
+    fn is_live(&self, info: &ValueInfo) -> bool {
+        info.expires_at_log_time_ms().is_none_or(|at_ms| {
+            let reading = self.committer.time.read();
+            at_ms > reading.log_time_ms && reading.correction.is_none()
+        })
+    }
+
+    /// The time until a value expires. Zero if it has no expiry.
+    fn time_left(&self, value: &Value) -> Duration {
+        let end_ms = value.info().expires_at_log_time_ms().unwrap_or(0);
+        Duration::from_millis(end_ms.saturating_sub(self.committer.time.read().log_time_ms))
+    }
+
+    /// Gives each write of a command the current memory limit. Returns the command and the limit.
+    fn prepare_write(&self, mut command: Command) -> Result<(Command, u64), ValueError> {
+        self.check_process()?;
+        if self.committer.mode == CommitMode::ReadOnly {
+            return Err(ValueError::ReadOnly);
+        }
+        let bytes_max = self.value_memory_limit();
+        for write in command.value_writes_mut() {
+            write.memory_bytes_max = bytes_max;
+        }
+        Ok((command, bytes_max))
+    }
+
     fn commit_one(&self, command: Command) -> Result<Reply, StoreError> {
         command.check().map_err(|status| StoreError::Refused { status })?;
         self.commit(vec![command])?.pop().ok_or(StoreError::Closed)
@@ -420,16 +502,25 @@ impl Store {
         convert: impl Fn(Reply) -> Result<T, StoreError>,
     ) -> Result<Vec<T>, StoreError> {
         let checks: Vec<_> = commands.iter().map(Command::check).collect();
-        let valid = commands.into_iter().zip(&checks).filter(|(_, check)| check.is_ok());
-        let mut replies = self.commit(valid.map(|(command, _)| command).collect())?.into_iter();
-        let result = |check: &Result<(), CommandStatus>| match check {
-            Err(status) => Ok(refuse(*status)),
-            Ok(()) => match replies.next() {
-                Some(reply) => convert(reply),
-                None => Ok(refuse(CommandStatus::Overloaded)),
-            },
-        };
-        checks.iter().map(result).collect()
+        let mut valid = Vec::with_capacity(commands.len());
+        for (command, check) in commands.into_iter().zip(&checks) {
+            if check.is_ok() {
+                valid.push(command);
+            }
+        }
+        let mut replies = self.commit(valid)?.into_iter();
+        let mut results = Vec::with_capacity(checks.len());
+        for check in checks {
+            let result = if let Err(status) = check {
+                refuse(status)
+            } else if let Some(reply) = replies.next() {
+                convert(reply)?
+            } else {
+                refuse(CommandStatus::Overloaded)
+            };
+            results.push(result);
+        }
+        Ok(results)
     }
 
     fn commit(&self, commands: Vec<Command>) -> Result<Vec<Reply>, StoreError> {

@@ -1,5 +1,5 @@
 //! Derives log time from clocks, for the embedded store and for the leader of a group
-//! (`docs/design/time.md`).
+//! (`docs/design/shard.md#time`).
 //!
 //! While the clock keeps pace with monotonic time, log time is the clock plus the offset of the
 //! [`Calendar`]. After a step of the clock, log time goes on at the pace of monotonic time. Once
@@ -19,15 +19,16 @@ use std::time::Duration;
 
 use crate::{
     dates::{Calendar, CorrectDate},
-    limits::{
-        CLOCK_DRIFT_MAX_PART, CLOCK_JUMP_MAX_MS, LEAP_FOLLOWED_MS_MAX, MOVE_PAUSE_MS_MAX,
-        STAMP_PACE_MIN_MS,
-    },
+    limits::{CLOCK_DRIFT_MAX_PART, CLOCK_JUMP_MAX_MS, LEAP_FOLLOWED_MS_MAX, STAMP_PACE_MIN_MS},
     planted,
 };
 
 #[cfg(test)]
 mod tests;
+
+/// The longest pause of a move between cells that counts as passed time, if a restart has lost the
+/// old cell's time.
+const MOVE_PAUSE_MS_MAX: u64 = 5_000;
 
 /// The time of a clock, and how far it can be trusted.
 #[derive(Clone, Copy, Debug)]
@@ -135,14 +136,17 @@ impl Timekeeper {
 
     /// Continues from `log_time_ms`, which was current at the monotonic time `at`.
     pub fn set_pace(&mut self, log_time_ms: u64, at: Duration) {
-        (self.last_ms, self.origin_ms, self.unconfirmed) = (self.logged_ms, 0, None);
+        self.last_ms = self.logged_ms;
+        self.origin_ms = 0;
+        self.unconfirmed = None;
         self.confirmed = Some(ObservedLogTime { ms: log_time_ms, at });
     }
 
     /// Forgets the pace if it is a guess.
     pub fn withdraw_guess(&mut self) {
         if !self.is_settled() {
-            (self.last_ms, self.confirmed) = (self.logged_ms, None);
+            self.last_ms = self.logged_ms;
+            self.confirmed = None;
         }
     }
 
@@ -189,12 +193,17 @@ impl Timekeeper {
             return TimeReading { has_leapt, correction, ..TimeReading::regular(self.last_ms) };
         }
         let is_due = clock.is_certain && (clock.is_steady || calendar.is_foreign);
-        let correction = offset_ms
-            .filter(|_| is_due && !planted::UNCORRECTED_DATE.is_planted())
-            .map(|offset_ms| CorrectDate { offset_ms });
+        let correction = match offset_ms {
+            Some(offset_ms) if is_due && !planted::UNCORRECTED_DATE.is_planted() => {
+                Some(CorrectDate { offset_ms })
+            }
+            _ => None,
+        };
         // A new offset refers to this reading, which may be ahead of the old pace.
-        let pace = correction.map_or(pace, |_| ObservedLogTime { ms: paced_ms, at: now });
-        (self.last_ms, self.confirmed) = (paced_ms, Some(pace));
+        let pace =
+            if correction.is_some() { ObservedLogTime { ms: paced_ms, at: now } } else { pace };
+        self.last_ms = paced_ms;
+        self.confirmed = Some(pace);
         TimeReading { is_doubtful: true, correction, ..TimeReading::regular(paced_ms) }
     }
 

@@ -22,7 +22,7 @@ use parking_lot::MutexGuard;
 use super::append_queue::{AppendQueue, NextBatch, QueuedAppend, QueuedRecord};
 use super::durable_groups::DurableGroups;
 use super::error::FileError;
-use super::frame::buffer::FrameBuffer;
+use super::frame::FrameBuffer;
 use super::frame::{FRAME_HEADER_BYTES, FrameBuilder, FrameKind, LogPlace, crc_seed};
 use super::limits::{BLOCK_BYTES, FRAME_BYTES_MAX, frame_bytes_max};
 use super::newest_mark::NewestMark;
@@ -201,7 +201,8 @@ impl FrameWriter {
     fn apply_to_durable_groups(&mut self, records: &[(&QueuedRecord, u32)]) {
         let segment = self.sequence();
         for run in records.chunk_by(|(before, _), (after, _)| before.is_followed_by(after)) {
-            let (Some((first, _)), Some((last, _))) = (run.first(), run.last()) else { continue };
+            let Some((first, _)) = run.first() else { continue };
+            let Some((last, _)) = run.last() else { continue };
             let group = first.group;
             let life = first.life;
             let applied = match (&first.change, &last.change) {
@@ -248,9 +249,10 @@ impl FrameWriter {
     pub(super) fn retire_segments(&self, shared: &LogShared) {
         let active = self.sequence();
         let mut index = shared.index.write();
-        let oldest_needed = match planted::EARLY_RECYCLE.is_planted() {
-            true => index.oldest_segment().map(|(segment, _)| segment),
-            false => self.durable_groups.oldest_segment(),
+        let oldest_needed = if planted::EARLY_RECYCLE.is_planted() {
+            index.oldest_segment().map(|(segment, _)| segment)
+        } else {
+            self.durable_groups.oldest_segment()
         };
         let oldest_needed = oldest_needed.map_or(active, |segment| segment.min(active));
         let needed = index.segments.split_off(&oldest_needed);

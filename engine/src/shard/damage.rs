@@ -96,9 +96,8 @@ impl Shard {
 
     /// Errors other than a missing file prove nothing, and are ignored.
     fn list_lost_files(&self) -> Vec<PathBuf> {
-        let is_lost = |path: &Path, bytes| match self
-            .body_files
-            .files()
+        let files = self.body_files.files();
+        let is_lost = |path: &Path, bytes| match files
             .open(path, OpenMode::Read)
             .and_then(|file| file.size())
         {
@@ -159,7 +158,7 @@ impl Shard {
     pub(super) fn note_failed_read(&self, error: &FetchError) {
         let file = match error {
             // A rebuild mends the shard, but no log opens while it has the damaged segment.
-            FetchError::Log(error) => error.damaged_file().filter(|_| self.log.note_damage(error)),
+            FetchError::Log(error) if self.log.note_damage(error) => error.damaged_file(),
             FetchError::Bodies(BodyError::Damaged { path, .. }) => Some(path.as_path()),
             FetchError::Bodies(BodyError::Io { doing, path, source }) => {
                 let is_lost = *doing == "read" || source.kind() == io::ErrorKind::NotFound;

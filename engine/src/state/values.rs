@@ -1,39 +1,27 @@
-//! The values of a shard (`docs/design/values.md`).
+//! The values of a shard (`docs/design/shard.md#values`).
 //!
 //! ```text
 //!   get ───▶ hash tables, one for each bucket ───┐
 //!   scans ─▶ leaves in the order of names ───────┼─ ids ─▶ cells ─▶ blocks: name, value, expiry
 //!   apply ─▶ tree of the earliest expiries ──────┘
 //! ```
-//! Each name has an id, the number of its cell. Only `apply` writes, and readers take no lock,
-//! except for a scan that a batch has disturbed. A put
-//! of a known name changes only its cell, and a touch only its block. An expired record is hidden at
-//! once, and each log entry frees a bounded number of them.
+//! Each name has an id, the number of its cell. Only `apply` writes. Readers take no lock, except for a
+//! scan that a batch has disturbed. A put of a known name changes only its cell, and a touch only its
+//! block. An expired record is hidden at once, and each log entry frees a bounded number of them.
 
-mod absences;
-mod batch;
 mod cells;
-mod counts;
-mod defragmentation;
+mod decide;
 mod draft;
-mod effects;
 mod expiry_tree;
-mod field_changes;
-mod flush_marks;
-mod flushes;
 mod holes;
 mod index;
 mod name_hashes;
 mod name_order;
-mod numbers;
-mod order_rebuild;
 mod replies;
-mod reply_block;
 mod snapshot;
 mod table;
 #[cfg(test)]
 mod tests;
-mod trim;
 mod watchers;
 mod write;
 
@@ -51,22 +39,22 @@ use crate::{
     value::{NameRange, ValueInfo, ValueKey, ValueRecord},
 };
 
-pub(crate) use defragmentation::DefragmentationProgress;
+pub use decide::parse_integer;
+pub(crate) use decide::{decide, resolve_expiry};
 pub use draft::ValueDraft;
-pub use effects::StoredReplies;
+pub(crate) use holes::DefragmentationProgress;
 pub(crate) use name_order::ScanDirection;
-pub use numbers::parse_integer;
 pub(crate) use snapshot::ValueSnapshot;
 pub use watchers::ValueSubscription;
-pub(crate) use write::{decide, resolve_expiry};
+pub use write::StoredReplies;
 
 pub(crate) struct ValueState {
     pub(crate) index: Arc<ValueIndex>,
-    /// Held for one command.
+    /// The writer of the values. The lock is held for one command.
     pub(crate) table: Mutex<ValueTable>,
-    /// A copy of the header's, which readers get without a lock.
+    /// A copy of the header's log time, for readers that take no lock.
     log_time_ms: AtomicU64,
-    /// A copy of the calendar's.
+    /// A copy of the calendar's offset.
     date_offset_ms: AtomicI64,
 }
 

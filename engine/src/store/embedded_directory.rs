@@ -38,12 +38,13 @@ use crate::{
 const INCARNATION: u64 = 1;
 
 pub(super) struct EmbeddedDirectory {
-    /// `None` once the store is closed. The lock makes that wait for calls that are using the files.
+    /// `None` once the store is closed. Closing takes the lock, and so waits for calls that are using
+    /// the files.
     committer: RwLock<Option<Arc<Committer>>>,
     owner: OwnerProcess,
     listeners: Arc<SessionListeners>,
     clock: Arc<dyn Clock>,
-    /// True once the sessions of earlier runs are removed. The lock is held while they are.
+    /// True once the sessions of earlier runs are removed. The lock is held during the removal.
     is_swept: Mutex<bool>,
 }
 
@@ -90,9 +91,8 @@ impl EmbeddedDirectory {
             let (count, result) = queued?;
             let mut replies = result.recv().await.unwrap_or(Err(StoreError::Closed))?;
             // Replies are missing if the disk became full between two entries.
-            let is_whole = replies.len() == count;
-            let overloaded = StoreError::Refused { status: CommandStatus::Overloaded };
-            Ok(replies.pop().filter(|_| is_whole).ok_or(overloaded)?)
+            let last = if replies.len() == count { replies.pop() } else { None };
+            Ok(last.ok_or(StoreError::Refused { status: CommandStatus::Overloaded })?)
         })
     }
 

@@ -8,19 +8,20 @@ use std::{
         mpsc::{self, Receiver, SyncSender},
     },
     thread::{self, JoinHandle},
+    time::Duration,
 };
 
 use super::{committer::Committer, upkeep::StoreUpkeep};
-use crate::{
-    Shard,
-    limits::{OPEN_ENTRY_WAIT, UPKEEP_INTERVAL},
-};
+use crate::{Shard, limits::UPKEEP_INTERVAL};
+
+/// How long an open entry waits for further writes before the log syncs it.
+const OPEN_ENTRY_WAIT: Duration = Duration::from_millis(1);
 
 /// Dropping it waits for the threads, because they keep the directory locked.
 #[derive(Debug, Default)]
 pub(super) struct StoreThreads {
     is_stopping: Arc<AtomicBool>,
-    /// Each with the sender that wakes it.
+    /// Each thread, with the sender that wakes it.
     threads: Vec<(SyncSender<()>, JoinHandle<()>)>,
 }
 
@@ -67,8 +68,8 @@ impl StoreThreads {
         })
     }
 
-    /// Gives each open entry to the log, if no later write has done that. Returns the sender for the
-    /// news of such an entry.
+    /// Gives each open entry to the log, if no later write has done that. Returns the sender that
+    /// announces an open entry.
     pub(super) fn start_closing_entries(
         &mut self,
         shard: Arc<Shard>,

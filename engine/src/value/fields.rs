@@ -1,4 +1,4 @@
-//! The fields of a hash, or the members of a set (`docs/design/values.md`).
+//! The fields of a hash, or the members of a set (`docs/design/shard.md#values`).
 //!
 //! They are sorted by name. Each is encoded as its name and then its value, both after their length as
 //! a varint. In memory the encoding is cut into pages, and a change copies only the pages that it
@@ -8,10 +8,7 @@ use std::{borrow::Cow, cmp::Ordering, fmt, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
 
-use crate::{
-    codec::{ByteReader, DecodeError, put_varint, varint_len},
-    limits::FIELD_PAGE_BYTES,
-};
+use crate::codec::{ByteReader, DecodeError, put_varint, varint_len};
 
 /// A name and its value.
 pub(super) type Field<'a> = (&'a [u8], &'a [u8]);
@@ -32,7 +29,9 @@ fn take_part<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
         let byte = *rest.split_off_first()?;
         len |= usize::from(byte & 0x7f) << shift;
         if byte < 0x80 {
-            return rest.split_off(..len).filter(|_| byte != 0 || shift == 0);
+            let bytes = rest.split_off(..len)?;
+            let is_shortest_form = byte != 0 || shift == 0;
+            return is_shortest_form.then_some(bytes);
         }
     }
     None
@@ -95,7 +94,9 @@ impl Fields {
     }
 
     pub(crate) fn append_to(&self, out: &mut BytesMut) {
-        self.pages.iter().for_each(|page| out.extend_from_slice(page));
+        for page in &self.pages {
+            out.extend_from_slice(page);
+        }
     }
 
     /// The length of [`Self::encode`].
@@ -180,7 +181,9 @@ impl Fields {
             let end = self.pages.get(at + 1).map(|next| first_name(next));
             let is_in_page = |change: &Field<'_>| end.is_none_or(|end| change.0 < end);
             let page = self.pages.get(at);
-            if let Some(page) = page.filter(|_| !changes.peek().is_some_and(is_in_page)) {
+            if let Some(page) = page
+                && !changes.peek().is_some_and(is_in_page)
+            {
                 writer.share(page);
                 continue;
             }
@@ -193,10 +196,16 @@ impl Fields {
                         _ => writer.copy(field),
                     }
                 }
-                present.into_iter().for_each(|value| writer.forget((name, value)));
-                choose(present, given).into_iter().for_each(|value| writer.add((name, value)));
+                if let Some(value) = present {
+                    writer.forget((name, value));
+                }
+                if let Some(value) = choose(present, given) {
+                    writer.add((name, value));
+                }
             }
-            fields.for_each(|field| writer.copy(field));
+            for field in fields {
+                writer.copy(field);
+            }
         }
         writer.finish()
     }
@@ -288,3 +297,6 @@ impl PageWriter {
 
 #[cfg(test)]
 mod tests;
+
+/// The fields of a long hash or set are kept in pages of about this length. A change copies one.
+const FIELD_PAGE_BYTES: usize = 16 * 1024;

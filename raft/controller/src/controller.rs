@@ -21,12 +21,10 @@ use crate::{
     forecast::forecast_replacements,
     host::ControllerHost,
     limits::{BRIEF_FAULT_MAX, MOVE_CHECK_INTERVAL, NODE_POLL_PAUSE},
-    lists::list_ids,
-    meta_voters,
+    list_ids, meta_voters,
     move_steps::MoveStepReport,
-    mover::Mover,
+    mover::{Mover, commit},
     observer::NodeObserver,
-    proposals::commit,
     view::PlacementView,
 };
 
@@ -166,7 +164,10 @@ impl Controller {
         let groups = self.node.shard_table();
         for (shard, group) in (0..).zip(groups.iter()) {
             let is_unknown = self.read_meta(|meta| meta.placement().replicas(shard).is_none());
-            let Some(group) = group.as_ref().filter(|_| is_unknown) else { continue };
+            if !is_unknown {
+                continue;
+            }
+            let Some(group) = group else { continue };
             let replicas = group.status().voters;
             if !replicas.is_empty() {
                 let command = Command::SetPlacement(SetPlacement { shard, replicas });

@@ -27,13 +27,16 @@ use crate::cell_client::call_address;
 use crate::cell_protocol::CellError::{self, Busy, Refused};
 use crate::cell_protocol::{ArrivalStage, CellReport, CellRequest};
 use crate::group::Group;
-use crate::limits::{CELL_ARRIVAL_REPLICAS, CELL_LOST_SHARDS_PER_STEP, CELL_REPORT_WAIT_MAX};
+use crate::limits::{CELL_ARRIVAL_REPLICAS, CELL_REPORT_WAIT_MAX};
 use crate::local_node::{GroupOpener, GroupTable, LocalNode};
 use crate::openraft::codec::{encode_membership, encode_vote};
 use crate::openraft::types::RaftVote;
 use crate::replicas::bootstrap::Bootstrap;
 use crate::tasks::{self, join_all};
 use crate::{NodeId, planted_bugs};
+
+/// Lost shards start empty in steps of this many, so that a request that times out makes progress.
+const CELL_LOST_SHARDS_PER_STEP: usize = 16;
 
 /// Creates empty shards, on the leader of the meta group.
 pub(super) struct LostShards<'a> {
@@ -87,7 +90,9 @@ impl<'a> LostShards<'a> {
         self.change_unless_overtaken(before, lost, |draft| {
             let own = &mut draft.map.cells[usize::from(draft.map.own)];
             own.version = own.version.max(first_version_of(generation));
-            lost.iter().for_each(|range| take_next_version(draft, *range, None));
+            for range in lost.iter() {
+                take_next_version(draft, *range, None);
+            }
             draft.release_groups();
         })
         .await?;
@@ -95,7 +100,9 @@ impl<'a> LostShards<'a> {
         let ids: Vec<_> = lost.iter().map(|it| next_group(&map, *it)).collect::<Result<_, _>>()?;
         let nodes = self.create_groups(&ids, generation).await?;
         self.change_unless_overtaken(&map, lost, |draft| {
-            lost.iter().zip(ids).for_each(|(range, id)| take_next_version(draft, *range, Some(id)));
+            for (range, id) in lost.iter().zip(ids) {
+                take_next_version(draft, *range, Some(id));
+            }
             draft.nodes = nodes.into_iter().collect();
         })
         .await?;
@@ -149,14 +156,17 @@ impl<'a> LostShards<'a> {
         generation: u8,
     ) -> Result<BTreeSet<NodeId>, CellError> {
         let dated = Position::after_restore(Position::NONE, self.local.options().clock.unix_ms());
-        let (generation, index) = match planted_bugs::LOST_SHARD_REPEATS.is_planted() {
-            true => (0, 0),
-            false => (generation, dated.map_or(0, Position::index)),
+        let (generation, index) = if planted_bugs::LOST_SHARD_REPEATS.is_planted() {
+            (0, 0)
+        } else {
+            (generation, dated.map_or(0, Position::index))
         };
         let mut voters = BTreeSet::from([self.local.id()]);
         let (format, ranked) = self.groups.read_meta(|meta| (meta.format(), rank_nodes(meta)));
-        let others = ranked.into_iter().filter(|_| FormatFeature::CellRemoval.is_in(format));
-        let others: Vec<_> = others.filter(|it| *it != self.local.id()).collect();
+        let mut others = Vec::new();
+        if FormatFeature::CellRemoval.is_in(format) {
+            others.extend(ranked.into_iter().filter(|node| *node != self.local.id()));
+        }
         // An empty request shows which nodes answer.
         let answers = join_all(others.iter().map(|node| self.request_replicas(*node, &[]))).await;
         let working = others.iter().zip(answers).filter(|(_, answer)| answer.is_ok());
@@ -278,7 +288,9 @@ pub(super) fn end_orphaned_arrival(
         draft.map.arrival.take_if(|it| it.successor == arrival.successor);
         let parts = draft.map.shards.len() / range.shards() as usize;
         let owners = &mut draft.map.shards[range.shard() as usize * parts..][..parts];
-        owners.iter_mut().for_each(|it| it.group = None);
+        for owner in owners {
+            owner.group = None;
+        }
     }
     Ok(())
 }

@@ -12,9 +12,11 @@ use switchboard_engine::fs::{Files, read_whole, write_atomic};
 use switchboard_engine::log::{FileError, LogOpenError};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::runs::{DiskMark, NodeRuns};
+use super::{DiskMark, NodeRuns};
 use crate::NodeId;
-use crate::limits::DISK_HISTORY_BYTES_MAX;
+
+/// Largest size of the file `disk-history`, which has 48 bytes for each peer.
+const DISK_HISTORY_BYTES_MAX: usize = 1 << 20;
 
 const FILE_NAME: &str = "disk-history";
 const VERSION: u8 = 1;

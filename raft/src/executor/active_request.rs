@@ -16,13 +16,18 @@ use tokio::{sync::oneshot, time::Instant};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
+    StepAnswer, StepRefusal, StepRequest, StepStop,
     held_keys::{HeldKeys, KeyHold},
-    request::{StepAnswer, StepRefusal, StepRequest, StepStop},
     rounds::{FinishedStep, Rounds, ShardSample, StepDelay},
     slow::{SharedKeys, SlowLane, SlowStep, StepOutput, run_step},
     stored_replies::{RoundNumber, StoredReply},
 };
-use crate::{limits, planted_bugs, tasks};
+use crate::{large_values::load_large_value, limits, planted_bugs};
+
+/// An answer with this many bytes takes no further reply.
+const STEP_ANSWER_BYTES: usize = 1 << 20;
+/// A request that has conflicts with other writers runs again for this long.
+const STEP_RETRY_MAX: Duration = Duration::from_secs(5);
 
 /// What a request may use while it runs.
 pub(super) struct ExecutorTurn<'a, 'b> {
@@ -172,7 +177,7 @@ impl ActiveRequest {
     fn is_answer_full(&mut self, now: Instant) -> bool {
         let is_late = now > *self.started_at.get_or_insert(now) + limits::STEP_ANSWER_TIME;
         let is_between_steps = !self.replies.is_empty() && self.detour.is_none();
-        self.reply_bytes > limits::STEP_ANSWER_BYTES || (is_late && is_between_steps)
+        self.reply_bytes > STEP_ANSWER_BYTES || (is_late && is_between_steps)
     }
 
     /// Runs the next step, here or on a thread, until `output` has a result that counts.
@@ -226,7 +231,7 @@ impl ActiveRequest {
                 }
                 Some(StepHalt::NeedsFile(info)) => {
                     let shard = turn.rounds.leader.shard.clone();
-                    let read = tasks::run_or_panic(move || shard.load_value(info).ok().flatten());
+                    let read = async { load_large_value(shard, info).await.ok().flatten() };
                     self.detour = Some(StepDetour::File(Box::pin(read)));
                 }
                 Some(StepHalt::NeedsThread) => self.detour = Some(self.move_to_thread(output)),
@@ -281,16 +286,13 @@ impl ActiveRequest {
         let is_accepted = is_current || was_split();
         // A read takes effect here, so a later expiry does not concern it either.
         if is_current && turn.sample.has_lease && !effects.changes_values() {
-            effects
-                .allow_expiry_until(turn.sample.now_ms + limits::STEP_RETRY_MAX.as_millis() as u64);
+            effects.allow_expiry_until(turn.sample.now_ms + STEP_RETRY_MAX.as_millis() as u64);
         }
         if is_accepted {
             return None;
         }
         self.hold = Some(turn.contended.hold(effects.keys().cloned().collect()));
-        if self.first_conflict_at.get_or_insert_with(Instant::now).elapsed()
-            < limits::STEP_RETRY_MAX
-        {
+        if self.first_conflict_at.get_or_insert_with(Instant::now).elapsed() < STEP_RETRY_MAX {
             return Some(StepHalt::NeedsThread);
         }
         effects.clear();

@@ -23,14 +23,14 @@ use switchboard_engine::{
 use tokio::sync::Semaphore;
 
 use super::{
+    StepBatch, StepRefusal,
     clock::{StepClock, StepTime},
     held_keys::{HeldKeys, KeyHold},
-    request::{StepBatch, StepRefusal},
 };
-use crate::{
-    limits::{REPLY_BUFFER_BYTES, SLOW_STEPS_MAX},
-    tasks,
-};
+use crate::{limits::SLOW_STEPS_MAX, tasks};
+
+/// The replies to neighbouring steps share a buffer of this size.
+const REPLY_BUFFER_BYTES: usize = 8 << 10;
 
 /// What one run of a step has made.
 #[derive(Default)]

@@ -16,11 +16,9 @@ use tokio::{
 };
 
 use super::{
+    CommitCertainty, CommitOutcome, PendingCommit, ShardLeader, StepAnswer, StepRequest, StepStop,
     active_request::{ActiveRequest, ExecutorTurn},
-    held_keys::HeldKeys,
-    leader::{CommitOutcome, PendingCommit, ShardLeader},
-    proposed_keys::ProposalGuard,
-    request::{CommitCertainty, StepAnswer, StepRequest, StepStop},
+    held_keys::{HeldKeys, ProposalGuard},
     rounds::{Rounds, StepDelay},
     slow::{SlowLane, StepOutput},
 };
@@ -335,7 +333,9 @@ impl Executor {
     fn begin_commit(&mut self, commit: PendingCommit) {
         self.commit = Some((commit, Instant::now()));
         self.is_paused = false;
-        self.held.iter_mut().chain(&mut self.waiting).for_each(|request| request.note_seal());
+        for request in self.held.iter_mut().chain(&mut self.waiting) {
+            request.note_seal();
+        }
     }
 
     fn poll_commit(&mut self, task: &mut Context<'_>) {
@@ -359,7 +359,9 @@ impl Executor {
 
     fn finish_round(&mut self, version: u64, commit_time: Option<Duration>) {
         self.rounds.finish_sealed(version);
-        self.held.iter_mut().chain(&mut self.waiting).for_each(|request| request.note_commit());
+        for request in self.held.iter_mut().chain(&mut self.waiting) {
+            request.note_commit();
+        }
         self.commit_time = commit_time;
     }
 

@@ -1,4 +1,4 @@
-//! Changes the members of a group, one step at a time.
+//! Changes the members of a group, one step at a time, and reports how far each has caught up.
 //!
 //! ```text
 //!  add_learner ─▶ it catches up: entries, or a snapshot ─▶ change_voters: joint, then new voters
@@ -19,15 +19,20 @@ use tokio::time::timeout;
 
 use super::Group;
 use super::status::ReplicaRole;
-use crate::error::MembershipError;
+use super::transfer::LeaderTransfer;
+use crate::error::{MembershipError, TransferError};
 use crate::limits::{MEMBERSHIP_WAIT_MAX, NEW_REPLICA_WAIT_MAX};
 use crate::openraft::LatestMembership;
+use crate::openraft::catch_ups::CatchUpProgress;
 use crate::openraft::convert::to_engine;
 use crate::openraft::transport::{PeerRequest, PeerResponse};
 use crate::openraft::types::{CommittedLeaderId, TypeConfig};
-use crate::read::barrier::Consistency;
+use crate::read::Consistency;
 use crate::tasks::join_all;
 use crate::{NodeId, planted_bugs};
+
+/// A follower that needs no snapshot is reported as catching up from this lag on.
+const CATCH_UP_REPORTED_ENTRIES_MIN: u64 = 256;
 
 /// Returns the change to propose for the given members, or `None` if they need no change.
 type ChangePlan<'a> = &'a (dyn Fn(&LatestMembership) -> Option<ChangeMembers<NodeId, ()>> + Sync);
@@ -134,6 +139,11 @@ impl Group {
         })
     }
 
+    /// Transfers leadership to another voter, and waits until this replica sees that voter lead.
+    pub async fn transfer_leader(&self, to: NodeId) -> Result<(), TransferError> {
+        LeaderTransfer { group: self, to }.run().await
+    }
+
     /// Whether a node's replica responds and may vote.
     #[doc(hidden)]
     pub async fn can_peer_vote(&self, node: NodeId) -> bool {
@@ -176,7 +186,7 @@ impl Group {
         self.barrier(Consistency::Linearizable).await.map_err(|_| MembershipError::NoQuorum)?;
         let members = self.read_members().await?;
         let is_settled = members.is_committed && !members.is_joint;
-        is_settled.then_some(members).ok_or(MembershipError::InProgress)
+        if is_settled { Ok(members) } else { Err(MembershipError::InProgress) }
     }
 
     /// How far a member's replica has caught up. `None` if this replica does not lead, or the node
@@ -190,6 +200,33 @@ impl Group {
         let (_, matched) = status.replication.iter().find(|(member, _)| *member == node)?;
         let last = status.last_index.unwrap_or(0);
         Some(ReplicationProgress { matched: matched.map(|at| at.index), last })
+    }
+
+    /// The followers that catch up, if this replica leads. Those that are down are left out.
+    #[must_use]
+    pub fn catch_ups(&self) -> Vec<CatchUpProgress> {
+        let status = self.status();
+        let last = status.last_index.unwrap_or(0);
+        let mut followers = Vec::new();
+        for &(node, matched) in &status.replication {
+            if node == self.node_id || !self.transport.can_reach(node) {
+                continue;
+            }
+            let entries_behind = last.saturating_sub(matched.map_or(0, |at| at.index));
+            let lags = matched.is_some() && entries_behind >= CATCH_UP_REPORTED_ENTRIES_MIN;
+            let progress = match self.catch_ups.progress_of(node) {
+                Some(progress) if entries_behind > 0 => progress,
+                _ if lags => CatchUpProgress::default(),
+                _ => continue,
+            };
+            followers.push(CatchUpProgress { node, entries_behind, ..progress });
+        }
+        followers
+    }
+
+    /// See [`CatchUps::end_replay`](crate::openraft::catch_ups::CatchUps::end_replay).
+    pub(crate) fn end_replay(&self, node: NodeId) -> bool {
+        self.catch_ups.end_replay(node)
     }
 
     /// The voters that are not known to hold the latest membership.
@@ -251,16 +288,10 @@ impl Group {
             if has_left {
                 return Err(MembershipError::NotLeader { leader: None });
             }
-            let Some(change) = plan(&members) else {
-                return if members.is_committed {
-                    Ok(())
-                } else {
-                    Err(MembershipError::InProgress)
-                };
-            };
             if !members.is_committed {
                 return Err(MembershipError::InProgress);
             }
+            let Some(change) = plan(&members) else { return Ok(()) };
             self.wait_for_entry_of_term(members.term).await?;
             let committed_leader_id = CommittedLeaderId::new(members.term);
             let in_this_term = [Precondition::CommittedLeaderId { committed_leader_id }];
@@ -283,7 +314,7 @@ impl Group {
         let decided = self.raft().wait_until("entry of the term", MEMBERSHIP_WAIT_MAX, &is_decided);
         decided.await.map_err(|_| MembershipError::NoQuorum)?;
         let has_entry = self.shard().applied().is_some_and(|at| at.term >= term);
-        has_entry.then_some(()).ok_or_else(|| MembershipError::NotLeader { leader: self.leader() })
+        if has_entry { Ok(()) } else { Err(MembershipError::NotLeader { leader: self.leader() }) }
     }
 
     async fn read_members(&self) -> Result<LatestMembership, MembershipError> {

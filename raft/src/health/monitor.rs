@@ -1,27 +1,43 @@
 //! The task that judges this node, ten times a second.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
-use futures::stream::{FuturesUnordered, StreamExt};
-use switchboard_engine::log::SpaceLevel;
+use futures::{
+    future::BoxFuture,
+    stream::{FuturesUnordered, StreamExt},
+};
+use switchboard_engine::log::{SpaceLevel, WriteProgress};
 use tokio::time::{MissedTickBehavior, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::disk::DiskWatch;
-use super::links::PeerLinks;
-use super::outages::PeerOutages;
-use super::report::{HealthReport, ReplicaReport};
-use super::sickness::{HealthFinding, Sickness};
-use super::view::{HashVerdict, HealthBoard, HealthView, is_majority};
-use crate::admission::DiskState;
-use crate::group::Group;
-use crate::limits::{DISK_SPACE_INTERVAL, LINK_CUT_AFTER, RECOVERY_TIME};
-use crate::local_node::{GroupTable, LocalNode};
-use crate::{NodeId, planted_bugs};
+use super::{
+    HealthFinding, Sickness,
+    links::{PeerLinks, PeerOutages},
+    report::{HealthReport, ReplicaReport},
+    view::{HashVerdict, HealthBoard, HealthView, is_majority},
+};
+use crate::{
+    NodeId,
+    admission::DiskState,
+    group::Group,
+    limits::{DISK_SPACE_INTERVAL, DISK_STALLED_AFTER},
+    local_node::{GroupTable, LocalNode},
+    planted_bugs,
+};
+
+/// How long a sync may take before the peers are told that the disk is slow.
+const DISK_SLOW_AFTER: Duration = Duration::from_secs(1);
+/// How long the peers are still told so afterwards. The alarm of a stall outlasts it by as much.
+const DISK_SLOW_MEMORY: Duration = Duration::from_secs(5);
+/// A link is cut if a peer that is up stays silent for this much longer.
+const LINK_CUT_AFTER: Duration = Duration::from_millis(1_500);
+/// How long a node must be well before the balancer gives it a group to lead.
+const RECOVERY_TIME: Duration = Duration::from_secs(30);
 
 /// A peer, and its answer if it gave one in time.
 type PollOutcome = (NodeId, Option<Option<Bytes>>);
@@ -103,8 +119,10 @@ impl HealthMonitor {
         if self.disk.has_stalled_recently(now) {
             let is_alone = groups.iter().any(|group| group.health().is_stalled_alone());
             let sickness = Sickness::DiskStalled { is_alone };
-            // Its duration is that of the present stall, because a long one ends the service.
-            if let Some(found_at) = self.found_at.get_mut(&sickness).filter(|_| !view.is_stalled) {
+            // The finding lasts as long as the present stall, because a long stall ends the service.
+            if !view.is_stalled
+                && let Some(found_at) = self.found_at.get_mut(&sickness)
+            {
                 *found_at = now;
             }
             found.push(sickness);
@@ -183,7 +201,9 @@ impl HealthMonitor {
             });
             self.found_at.insert(sickness, found_at);
         }
-        before.keys().for_each(|sickness| tracing::info!(%sickness, "sickness has ended"));
+        for sickness in before.keys() {
+            tracing::info!(%sickness, "sickness has ended");
+        }
         let describe = |(sickness, at): (&Sickness, &Duration)| HealthFinding {
             sickness: sickness.clone(),
             duration: self.now - *at,
@@ -221,5 +241,45 @@ fn judge_replica(group: &Group, view: &HealthView, disk: DiskState) -> Option<Si
         Some(Sickness::Damaged { group: Some(id), detail })
     } else {
         (verdict == Some(HashVerdict::Undecided)).then_some(Sickness::ReplicasDiffer { group: id })
+    }
+}
+
+/// Watches whether the log's writes advance. All times are those of the monitor's ticks.
+#[derive(Default)]
+struct DiskWatch {
+    syncs: u64,
+    /// When the log was last seen idle, or had finished a sync.
+    advanced_at: Duration,
+    slow_at: Option<Duration>,
+    stalled_at: Option<Duration>,
+}
+
+impl DiskWatch {
+    fn observe(&mut self, progress: WriteProgress, now: Duration) {
+        let has_synced = std::mem::replace(&mut self.syncs, progress.syncs) != progress.syncs;
+        if has_synced || !progress.is_busy || planted_bugs::STALL_GOES_UNSEEN.is_planted() {
+            self.advanced_at = now;
+        }
+        if now - self.advanced_at >= DISK_SLOW_AFTER {
+            self.slow_at = Some(now);
+        }
+        if self.is_stalled(now) {
+            self.stalled_at = Some(now);
+        }
+    }
+
+    fn is_stalled(&self, now: Duration) -> bool {
+        now - self.advanced_at >= DISK_STALLED_AFTER
+    }
+
+    /// Stays true between the syncs of a disk that stalls in each, so that its alarm does not flap.
+    fn has_stalled_recently(&self, now: Duration) -> bool {
+        self.stalled_at.is_some_and(|at| now - at < DISK_SLOW_MEMORY)
+    }
+
+    /// Whether a sync has recently taken long. Peers learn this before their own disks count as
+    /// stalled, so none steps back for a disk that is as slow as its own.
+    fn is_slow(&self, now: Duration) -> bool {
+        self.slow_at.is_some_and(|at| now - at < DISK_SLOW_MEMORY)
     }
 }

@@ -11,8 +11,8 @@ use tokio::sync::watch;
 use super::{GroupTable, LocalNode};
 use crate::error::NodeOpenError;
 use crate::group::Group;
-use crate::group::lifecycle::GroupParts;
 use crate::group::new_replica::NewReplicaMark;
+use crate::group::start::GroupParts;
 use crate::openraft::snapshot::SnapshotDir;
 use crate::propose::queue::QueueBounds;
 use crate::time::clocks::ClusterClocks;
@@ -174,7 +174,7 @@ impl GroupOpener {
             };
             let runtime =
                 options.runtimes.get(id as usize % options.runtimes.len().max(1)).cloned();
-            let group = Group::open(parts, runtime.unwrap_or_else(Handle::current)).await?;
+            let group = parts.start(runtime.unwrap_or_else(Handle::current)).await?;
             if self.allows_elections.load(Ordering::Acquire) {
                 group.allow_elections();
             }
@@ -185,6 +185,8 @@ impl GroupOpener {
     /// Lets the groups that were opened with the node become candidates, and all later ones.
     pub(crate) fn allow_elections(&self, groups: &GroupTable) {
         self.allows_elections.store(true, Ordering::Release);
-        groups.all().iter().for_each(|group| group.allow_elections());
+        for group in groups.all().iter() {
+            group.allow_elections();
+        }
     }
 }

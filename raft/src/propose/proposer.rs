@@ -7,26 +7,42 @@
 //! - A leader that is cut off submits nothing. The outcome of its entry in flight is unknown, and
 //!   the queued proposals fail without effect.
 
-use std::collections::VecDeque;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::{
+    collections::VecDeque,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use switchboard_engine::Command;
-use tokio::sync::Notify;
-use tokio::time::{Instant, timeout, timeout_at};
-
-use super::entry_size::EntrySizeLimit;
-use super::queue::{
-    EntryDue, FilledEntry, ProposalQueue, QueueBounds, QueueUsage, QueuedProposal, report_outcome,
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout, timeout_at},
 };
-use super::replies::PendingReplies;
-use crate::entry_sink::{CommitFuture, EntryOutcome, EntrySink};
-use crate::error::{OverloadReason, Overloaded, ProposeError};
-use crate::limits;
-use crate::overlap::Overlap;
-use crate::time::log_time::LogTime;
+
+use super::{
+    queue::{
+        EntryDue, FilledEntry, ProposalQueue, QueueBounds, QueueUsage, QueuedProposal,
+        report_outcome,
+    },
+    replies::PendingReplies,
+};
+use crate::{
+    entry_sink::{CommitFuture, EntryOutcome, EntrySink},
+    error::{OverloadReason, Overloaded, ProposeError},
+    limits::{self, ENTRY_BYTES_MAX, ENTRY_BYTES_SLOW, SLOW_COMMIT},
+    overlap::Overlap,
+    time::log_time::LogTime,
+};
+
+/// A load is divided only while commits are quicker than this. Slower ones mostly wait for a link.
+const OVERLAP_COMMIT_MAX: Duration = Duration::from_millis(20);
+/// To count as a stall, a wait must be this many times as long as the last commit took.
+/// This keeps a group that is always slow from counting as stalled.
+const COMMIT_STALL_FACTOR: u32 = 4;
 
 /// Counters of a group's proposer since its start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -51,6 +67,7 @@ pub struct ProposerStats {
 pub(crate) struct Proposer {
     /// The lock is held only to add one proposal, or to take or fail all of them.
     queue: Mutex<ProposalQueue>,
+    /// Wakes the writer when the next entry becomes due earlier.
     wake: Notify,
     closed: Notify,
     bounds: QueueBounds,
@@ -62,9 +79,9 @@ pub(crate) struct Proposer {
     counters: Arc<ProposerCounters>,
 }
 
-/// Why the proposer has no commit for an entry. The entry's callers have their error.
+/// Why an entry was not committed. The callers in that entry have already received their error.
 pub(super) enum EntryFailure {
-    /// The entry has ended. The proposals behind it get this error.
+    /// The entry was refused or discarded. The proposals behind it get this error.
     Ended(ProposeError),
     /// The entry may still be committed.
     Pending(CommitFuture),
@@ -104,8 +121,8 @@ impl Proposer {
         }
     }
 
-    /// Queues commands, all or none of them, and returns at once. They wait up to `wait_max` for a
-    /// proposal that cannot wait.
+    /// Queues commands, all or none of them, and returns at once. The commands wait up to `wait_max`
+    /// to share the entry of a later proposal.
     pub(crate) fn propose_within(
         &self,
         commands: Vec<Command>,
@@ -115,9 +132,10 @@ impl Proposer {
             // An entry without commands would cost a sync for nothing.
             return Ok(PendingReplies::ready(Ok(Vec::new())));
         }
-        let check = |(index, command): (usize, &Command)| Some((index, command.check().err()?));
-        if let Some((index, status)) = commands.iter().enumerate().find_map(check) {
-            return Ok(PendingReplies::ready(Err(ProposeError::Refused { index, status })));
+        for (index, command) in commands.iter().enumerate() {
+            if let Err(status) = command.check() {
+                return Ok(PendingReplies::ready(Err(ProposeError::Refused { index, status })));
+            }
         }
         let added = QueueUsage::of(&commands);
         let mut queue = self.queue.lock();
@@ -149,7 +167,7 @@ impl Proposer {
         self.closed.notify_one();
     }
 
-    /// Ends the wait of the queued proposals that may wait for a later one.
+    /// Makes all queued proposals due now, also those that may wait for a later one.
     pub(crate) fn hurry(&self) {
         self.queue.lock().make_due();
         self.wake.notify_one();
@@ -160,11 +178,11 @@ impl Proposer {
     }
 
     pub(super) fn has_quick_commits(&self) -> bool {
-        self.last_commit_time() < limits::OVERLAP_COMMIT_MAX
+        self.last_commit_time() < OVERLAP_COMMIT_MAX
     }
 
     pub(crate) fn has_stalled(&self) -> bool {
-        let usual_max = limits::COMMIT_STALL_FACTOR * self.last_commit_time();
+        let usual_max = COMMIT_STALL_FACTOR * self.last_commit_time();
         let wait_max = usual_max.max(limits::COMMIT_STALL_MIN);
         self.submitted_at.lock().is_some_and(|at| at.elapsed() > wait_max)
     }
@@ -256,8 +274,7 @@ impl Proposer {
         let deadline = Instant::now() + limits::LEASE_WAIT_MAX;
         let time = &self.log_time;
         while !time.is_settled() && (!time.can_stamp() || sink.has_unapplied_entries()) {
-            if Instant::now() >= deadline || sink.cut_off().is_set() || self.queue.lock().is_closed
-            {
+            if Instant::now() >= deadline || sink.cut_off().is_set() || self.is_closed() {
                 return false;
             }
             tokio::time::sleep(limits::LEASE_RETRY_PAUSE).await;
@@ -276,7 +293,8 @@ impl Proposer {
     ) -> Result<(), EntryFailure> {
         let started = Instant::now();
         *self.submitted_at.lock() = Some(started);
-        // The first outcome takes the parts: that of `apply`, or a failure seen here.
+        // Both `apply` and this function may report an outcome. The first report takes the parts, so
+        // each caller gets only one.
         let parts = Arc::new(Mutex::new(entry.parts));
         let counters = self.counters.clone();
         let commands = entry.commands;
@@ -352,5 +370,58 @@ impl Proposer {
             .clamp(limits::OVERLOADED_RETRY_MIN, limits::OVERLOADED_RETRY_MAX);
         let reason = OverloadReason::QueueFull { commands: usage.commands, bytes: usage.bytes };
         Overloaded { retry_after, reason }
+    }
+}
+
+/// The current entry size limit, in bytes. An entry that has reached it accepts no more commands.
+///
+/// A full entry needs most of a second on a link of 10 Mbit/s, and the entries of all groups share
+/// the link. Smaller entries are committed sooner. This matters because callers wait for the
+/// commit, and because entries on the link delay the heartbeats of other groups.
+struct EntrySizeLimit(AtomicUsize);
+
+impl EntrySizeLimit {
+    fn new() -> Self {
+        Self(AtomicUsize::new(ENTRY_BYTES_MAX))
+    }
+
+    fn bytes_max(&self) -> usize {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    /// Halves the size after a slow commit. Doubles it after a commit that took less than a third
+    /// of [`SLOW_COMMIT`].
+    fn adapt(&self, commit_duration: Duration) {
+        let bytes = self.bytes_max();
+        let adapted = if commit_duration > SLOW_COMMIT {
+            bytes / 2
+        } else if commit_duration < SLOW_COMMIT / 3 {
+            bytes * 2
+        } else {
+            return;
+        };
+        self.0.store(adapted.clamp(ENTRY_BYTES_SLOW, ENTRY_BYTES_MAX), Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_shrink_while_commits_are_slow_and_grow_again() {
+        let size = EntrySizeLimit::new();
+        size.adapt(SLOW_COMMIT);
+        assert_eq!(size.bytes_max(), ENTRY_BYTES_MAX);
+        size.adapt(SLOW_COMMIT * 2);
+        assert_eq!(size.bytes_max(), ENTRY_BYTES_MAX / 2);
+        for _ in 0..10 {
+            size.adapt(SLOW_COMMIT * 2);
+        }
+        assert_eq!(size.bytes_max(), ENTRY_BYTES_SLOW);
+        for _ in 0..10 {
+            size.adapt(SLOW_COMMIT / 10);
+        }
+        assert_eq!(size.bytes_max(), ENTRY_BYTES_MAX);
     }
 }

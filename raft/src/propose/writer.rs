@@ -35,6 +35,9 @@ use crate::overlap::choose_share;
 #[cfg(test)]
 mod tests;
 
+/// Within `TIME_HOLD_MS_MAX`, log time lags by at most the duration of the last commit plus this.
+const TIME_HOLD_MARGIN_MS: u64 = 250;
+
 const NO_LEADER: ProposeError = ProposeError::NotLeader { leader: None };
 
 pub(crate) struct GroupWriter<S> {
@@ -66,7 +69,7 @@ impl<S: EntrySink> GroupWriter<S> {
         let mut closed = pin!(proposer.wait_until_closed());
         loop {
             let waits_for_apply = self.executor.as_ref().is_some_and(Executor::waits_for_apply);
-            // The executor may wait for a taken command. Then `take_work` would never return.
+            // If the executor waits until a taken command is applied, `take_work` would never return.
             if self.entries.taken.is_empty() || !waits_for_apply {
                 tokio::select! {
                     biased;
@@ -144,7 +147,9 @@ impl<S: EntrySink> GroupWriter<S> {
         proposer.move_queued_to(taken);
         let commands = taken.range(first..).flat_map(QueuedProposal::commands);
         let guard = self.executor.as_mut().and_then(|executor| executor.note_proposals(commands));
-        if let Some((last, guard)) = taken.back_mut().zip(guard) {
+        if let Some(guard) = guard
+            && let Some(last) = taken.back_mut()
+        {
             last.keep_until_applied(guard);
         }
     }
@@ -171,9 +176,11 @@ impl<S: EntrySink> GroupWriter<S> {
             self.take_round();
             self.entries.fail_all(&NO_LEADER);
             let wait = timeout(limits::FAIL_QUEUED_INTERVAL, &mut committed);
-            if self.entries.proposer.is_closed()
-                || serve_during(&mut self.executor, false, wait).await.is_ok()
-            {
+            if self.entries.proposer.is_closed() {
+                return;
+            }
+            let has_ended = serve_during(&mut self.executor, false, wait).await.is_ok();
+            if has_ended {
                 return;
             }
         }
@@ -228,8 +235,10 @@ impl<S: EntrySink> EntryFiller<S> {
         let can_stamp = self.proposer.wait_for_clocks(&self.sink).await;
         let usage = self.proposer.usage();
         let answered = if self.proposer.overlap().is_active() { self.last_commands } else { 0 };
-        let share = choose_share(usage.commands, answered).filter(|_| self.may_divide());
-        let mut later = share.map(|it| split_off_after(&mut self.taken, it)).unwrap_or_default();
+        let mut later = match choose_share(usage.commands, answered) {
+            Some(share) if self.may_divide() => split_off_after(&mut self.taken, share),
+            _ => VecDeque::new(),
+        };
         let stamp_ms = if can_stamp { self.stamp(first_expiry_ms) } else { 0 };
         let builder = EntryBuilder::with_capacity(stamp_ms, ENTRY_HEAD_BYTES + usage.bytes);
         let (entry, removed) =
@@ -253,12 +262,14 @@ impl<S: EntrySink> EntryFiller<S> {
         let lag_ms = now_ms.saturating_sub(latest_ms);
         // A step may have waited in the open round for the whole last commit.
         let last_commit_ms = self.proposer.last_commit_time().as_millis() as u64;
-        let lag_ms_max = limits::TIME_HOLD_MS_MAX.min(last_commit_ms + limits::TIME_HOLD_MARGIN_MS);
+        let lag_ms_max = limits::TIME_HOLD_MS_MAX.min(last_commit_ms + TIME_HOLD_MARGIN_MS);
         if lag_ms == 0 || lag_ms > lag_ms_max {
             return now_ms;
         }
         // A lifetime counts from the stamp, and must not end early.
-        self.taken.iter_mut().for_each(|proposal| proposal.extend_lifetimes(lag_ms));
+        for proposal in &mut self.taken {
+            proposal.extend_lifetimes(lag_ms);
+        }
         latest_ms
     }
 

@@ -1,4 +1,4 @@
-//! Keeps the history of the cluster up to date (`docs/design/operations.md`).
+//! Keeps the history of the cluster up to date (`docs/design/cluster.md#events`).
 //!
 //! | events | are recorded by |
 //! |---|---|
@@ -28,8 +28,11 @@ use tokio::{
 
 use crate::{
     inspection::status::NodeStatuses,
-    limits::{HISTORY_INTERVAL, MISSED_CONTACTS_MAX, STATUS_TIMEOUT},
+    limits::{HISTORY_INTERVAL, STATUS_TIMEOUT},
 };
+
+/// A node is lost once it has missed this many questions in a row.
+const MISSED_CONTACTS_MAX: u32 = 2;
 
 /// Copies the events of the other nodes, notices which of them are lost, and writes the file.
 pub struct HistoryKeeper {
@@ -97,7 +100,7 @@ impl HistoryKeeper {
         members
     }
 
-    /// Returns false if the node does not answer, or is of a release without events.
+    /// Returns false if the node does not answer.
     async fn copy_events(&self, node: NodeId) -> bool {
         let after_revision = self.contacts.lock().entry(node).or_default().revision;
         let asked = self.peers.forward(node, v1::ListEventsRequest { after_revision });
@@ -128,6 +131,7 @@ impl HistoryKeeper {
         let mut contacts = self.contacts.lock();
         contacts.retain(|id, _| peers.iter().any(|peer| peer.node_id == *id));
         let mut events = Vec::new();
+        // Of the nodes that reach each other, only the one with the lowest id records these events.
         let mut is_spokesman = true;
         for (NodeInfo { node_id, address, .. }, has_answered) in peers.iter().zip(answers) {
             let contact = contacts.entry(*node_id).or_default();
@@ -152,8 +156,10 @@ impl HistoryKeeper {
             }
         }
         drop(contacts);
-        for event in events.into_iter().filter(|_| is_spokesman) {
-            self.history.record(event);
+        if is_spokesman {
+            for event in events {
+                self.history.record(event);
+            }
         }
     }
 

@@ -2,10 +2,8 @@
 
 #![forbid(unsafe_code)]
 
-mod device_advice;
 mod error;
 pub mod format;
-mod store_advice;
 
 use std::fmt::Display;
 use std::io::Write;
@@ -17,7 +15,6 @@ use indicatif::ProgressStyle;
 use serde::Serialize;
 use switchboard_process::telemetry;
 
-pub use self::device_advice::cannot_open_error;
 pub use self::error::{CommandError, ErrorContext};
 
 /// The format of results.
@@ -94,11 +91,15 @@ fn escape_json(json: String) -> String {
     if !json.contains(telemetry::is_unprintable) {
         return json;
     }
-    let escape = |character: char| match telemetry::is_unprintable(character) {
-        true => format!("\\u{:04x}", u32::from(character)),
-        false => character.to_string(),
-    };
-    json.chars().map(escape).collect()
+    let mut escaped = String::new();
+    for character in json.chars() {
+        if telemetry::is_unprintable(character) {
+            escaped += &format!("\\u{:04x}", u32::from(character));
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
 }
 
 /// Writes an object to a file as JSON.

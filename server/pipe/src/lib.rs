@@ -1,5 +1,5 @@
 //! The [`Directory`](switchboard_engine::Directory) as lines of JSON on a pipe, for
-//! `switchboard directory`. `docs/protocol/pipe.md` describes the lines.
+//! `switchboard directory`. `docs/directory.md` describes the lines.
 //!
 //! This crate only translates. The rules of sessions and mailboxes stay in the directory.
 //!
@@ -13,7 +13,6 @@
 
 #![forbid(unsafe_code)]
 
-mod calls;
 mod connection;
 mod descriptor;
 mod dispatcher;
@@ -23,7 +22,6 @@ pub mod limits;
 mod output;
 pub mod protocol;
 mod server;
-mod used_numbers;
 mod watch;
 
 pub use server::{PipeError, PipeServer};

@@ -11,13 +11,11 @@
 //! Look-ups hide the sessions of an ended incarnation even before a sweep. A sweep frees their
 //! memory, some buckets at a time, so that no entry takes long to apply.
 
-mod inspect;
 mod locate;
-mod revoke;
 
 use super::{
     device_rules::DeviceRemovals,
-    user_map::{DeviceView, DeviceWriter, UserView, UserWriter},
+    user_map::{DeviceView, DeviceWriter, UserMap, UserView, UserWriter},
     users::{Mailbox, SessionRecord},
 };
 use crate::{
@@ -25,13 +23,17 @@ use crate::{
     command::{Claim, ForgetPushToken, Release, Sweep, Unregister},
     limits::{SWEEP_SESSIONS_MAX, USER_BUCKETS},
     reply::{ClaimReply, CommandStatus, ReleaseReply, SweepReply, UnregisterReply},
-    state::{ApplyContext, ReplicatedState},
+    state::ApplyContext,
 };
 
 pub use locate::{CompactUserPresence, UserPresence};
-pub use revoke::RevokedSessions;
 
-impl ReplicatedState {
+/// The part of a shard's state that session commands and look-ups use.
+pub(crate) struct ShardSessions<'a> {
+    pub(in crate::state) users: &'a UserMap,
+}
+
+impl ShardSessions<'_> {
     pub(in crate::state) fn claim(&self, context: &ApplyContext, command: &Claim) -> ClaimReply {
         let number = command.device.device;
         self.users.write_hashed(&command.device.user, context.hashes.user, |user| {
@@ -43,7 +45,9 @@ impl ReplicatedState {
                 },
                 None => ClaimReply::refused(CommandStatus::Invalid),
             };
-            removals.numbers.iter().for_each(|number| user.remove_device(*number));
+            for removed in &removals.numbers {
+                user.remove_device(*removed);
+            }
             reply
         })
     }
@@ -66,12 +70,14 @@ impl ReplicatedState {
         let name = &command.device.user;
         let number = command.device.device;
         self.users.write_hashed(name, context.hashes.user, |user| {
-            let is_addressed = |epoch| command.epoch == 0 || command.epoch == epoch;
-            let ended = user
-                .device(number)
-                .filter(|device| device.view().session().is_some_and(|s| is_addressed(s.epoch)))
-                .and_then(|mut device| end_session(&mut device, context.unix_ms));
-            let session = ended.map(|ended| ended.to_session(name, number));
+            let mut session = None;
+            if let Some(mut device) = user.device(number)
+                && let Some(current) = device.view().session()
+                && (command.epoch == 0 || command.epoch == current.epoch)
+            {
+                end_session(&mut device, context.unix_ms);
+                session = Some(current.to_session(name, number));
+            }
             let is_fenced = session.is_none() && command.epoch != 0;
             ReleaseReply {
                 status: if is_fenced { CommandStatus::Fenced } else { CommandStatus::Ok },
@@ -172,12 +178,11 @@ fn begin_session(
     }
 }
 
-fn end_session(device: &mut DeviceWriter<'_, '_>, now_ms: u64) -> Option<SessionRecord> {
-    let ended = device.view().session()?;
+/// The device must have a session.
+fn end_session(device: &mut DeviceWriter<'_, '_>, now_ms: u64) {
     device.set_offline(now_ms);
     if device.view().is_erased() {
         // Removes the messages that arrived after the user was erased.
         device.change_mailbox(Mailbox::clear);
     }
-    Some(ended)
 }

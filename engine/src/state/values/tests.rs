@@ -67,7 +67,8 @@ fn expire_some(state: &ValueState, model: &mut SortedRecords, now_ms: u64, max: 
 fn check_reads(state: &ValueState, model: &SortedRecords, random: &mut Random) {
     let [one, other] = [(); 2].map(|()| key(random.below(KEYS)));
     assert_eq!(state.index.get(&one).as_ref(), model.get(&one));
-    let range = NameRange { start: one.clone(), end: Some(other).filter(|_| !random.one_in(4)) };
+    let end = if random.one_in(4) { None } else { Some(other) };
+    let range = NameRange { start: one.clone(), end };
     let expected = || model.values().filter(|it| range.contains(it.name())).cloned();
     let max = 1 + random.below(KEYS / 4) as usize;
     let list = |direction| state.index.list(&range, direction, max);
@@ -111,6 +112,32 @@ fn the_table_agrees_with_a_sorted_map_through_snapshots_and_reloads() {
             assert!(state.table.lock().fill(model.values().rev().cloned().collect()));
             assert_eq!(state.table.lock().stats(), stats);
         }
+    }
+}
+
+#[test]
+#[cfg(not(miri))]
+fn a_checkpoint_that_writes_outrun_hurries_and_slows_them_down() {
+    use crate::budget::{BackgroundBudget, Urgency, is_job_urgent};
+
+    let state = Arc::new(ValueState::new(0, 0));
+    let write = |count: u64, version: u64| {
+        for number in 0..count {
+            let record = ValueRecord::new(&key(number), version, NEVER, &[7; 4_000], None);
+            state.table.lock().insert(record);
+        }
+    };
+    write(2_000, 1);
+    for (replaced, is_outrun) in [(200, false), (2_000, true)] {
+        let _job = Arc::new(BackgroundBudget::new(true)).begin_job(Urgency::Normal, u64::MAX);
+        let snapshot = ValueSnapshot::begin(&state);
+        write(replaced, replaced);
+        assert!(!ValueSnapshot::is_any_outrun(&state), "no writer waits for a backup");
+        snapshot.slow_writers_down();
+        assert_eq!(ValueSnapshot::is_any_outrun(&state), is_outrun);
+        assert_eq!(snapshot.take_records().count(), 2_000);
+        assert_eq!(is_job_urgent(), is_outrun);
+        assert!(!ValueSnapshot::is_any_outrun(&state));
     }
 }
 

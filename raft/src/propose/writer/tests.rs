@@ -15,8 +15,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::*;
-use crate::cut_off::CutOffSignal;
-use crate::entry_sink::OutcomeCallback;
+use crate::entry_sink::{CutOffSignal, OutcomeCallback};
 use crate::error::{OverloadReason, Overloaded};
 use crate::propose::queue::{FilledEntry, QueueBounds};
 use crate::propose::replies::PendingReplies;
@@ -524,4 +523,14 @@ async fn a_leader_that_is_cut_off_fails_its_entry_in_flight_and_its_queue_at_onc
     sink.commits.add_permits(2);
     proposer.propose(vec![numbered_command(3)]).expect("room").await.expect("applied");
     assert_eq!(*sink.entries.lock(), [[1], [3]]);
+}
+
+#[test]
+fn a_stamp_that_lags_does_not_shorten_the_life_of_a_message() {
+    for (ttl_ms, extended_ms) in [(5_000, 8_000), (0, 0)] {
+        let message = large_command(1).message().unwrap().clone();
+        let mut command = Command::Enqueue(Enqueue { ttl_ms, ..message });
+        command.extend_lifetimes(3_000);
+        assert_eq!(command.message().unwrap().ttl_ms, extended_ms);
+    }
 }

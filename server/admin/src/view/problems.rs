@@ -7,13 +7,12 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
-use switchboard_api::v1::SplitProgress;
+use switchboard_api::v1::{ReplacementStatus, SplitProgress};
 use switchboard_controller::{find_majority_zone, list_ids};
 
 use super::{
     cluster::{ClusterView, ShardView, is_majority},
     node::NodeView,
-    silent_nodes::advise_on_silent_node,
 };
 use crate::{
     inspection::status::COPIES_ALARM,
@@ -130,14 +129,14 @@ fn check_shard_leaders(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
         items.push(Severity::Critical.item(
             problem,
             remedy,
-            "store-failures.md#two-of-three-nodes-are-down",
+            "repair.md#two-of-three-nodes-are-down",
         ));
     }
     if !electing.is_empty() {
         let problem = format!("No leader for {}", list_shards(&electing));
         let remedy = "An election takes about a second. If this lasts, check the disks and the \
                       network with `switchboard cluster check perf`.";
-        items.push(Severity::Critical.item(problem, remedy, "store-failures.md#a-node-has-died"));
+        items.push(Severity::Critical.item(problem, remedy, "repair.md#a-node-has-died"));
     }
 }
 
@@ -149,7 +148,7 @@ fn check_meta_leader(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
     let problem = "The meta group has no leader".to_owned();
     items.push(if is_majority(voters().map(|voter| voter.reachable)) {
         let remedy = "An election takes about a second. Until then, moves wait.";
-        Severity::Warning.item(problem, remedy, "store-failures.md#a-node-has-died")
+        Severity::Warning.item(problem, remedy, "repair.md#a-node-has-died")
     } else {
         let down = voters().filter(|voter| !voter.reachable).map(|voter| voter.node);
         let effect = if view.store.has_messenger {
@@ -158,7 +157,7 @@ fn check_meta_leader(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
             "Nodes, shards and API keys cannot be changed"
         };
         let remedy = format!("{effect}. Start {}.", list_ids("node", down));
-        Severity::Critical.item(problem, remedy, "store-failures.md#two-of-three-nodes-are-down")
+        Severity::Critical.item(problem, remedy, "repair.md#two-of-three-nodes-are-down")
     });
 }
 
@@ -175,23 +174,19 @@ fn check_node_faults(view: &ClusterView, node: &NodeView, items: &mut Vec<Cluste
         let remedy = "A shard refuses new values and messages once most of its nodes are that \
                       full. Free space, enlarge the volume or move shards away. Never delete \
                       files in the data directory.";
-        items.push(Severity::Critical.item(problem, remedy, "store-failures.md#the-disk-is-full"));
+        items.push(Severity::Critical.item(problem, remedy, "repair.md#the-disk-is-full"));
     }
     if node.returning {
         let problem = format!("Node {id} has lost its disk and is getting its replicas back");
         let remedy = "Keep all other nodes running until it has them.";
-        items.push(Severity::Warning.item(
-            problem,
-            remedy,
-            "store-failures.md#a-node-has-lost-its-disk",
-        ));
+        items.push(Severity::Warning.item(problem, remedy, "repair.md#a-node-has-lost-its-disk"));
     }
     let lag = view.replicas_on(id).filter_map(|replica| replica.lag).max().unwrap_or(0);
     if lag >= LAG_ATTENTION_ENTRIES {
         let problem = format!("Node {id} is up to {lag} entries behind");
         let remedy = "After a restart it catches up by itself. Otherwise check its disk and \
                       network with `switchboard cluster check perf`.";
-        items.push(Severity::Warning.item(problem, remedy, "store-failures.md#a-disk-is-slow"));
+        items.push(Severity::Warning.item(problem, remedy, "repair.md#a-disk-is-slow"));
     }
 }
 
@@ -214,7 +209,8 @@ fn check_node_alarms(view: &ClusterView, node: &NodeView, items: &mut Vec<Cluste
     }
 }
 
-/// Finds the next step for a node that was added or drained.
+/// Finds the next step for a node that was added or drained. A node for which no replica is left is
+/// a spare, and needs no step.
 fn check_node_placement(view: &ClusterView, node: &NodeView, items: &mut Vec<ClusterProblem>) {
     let id = node.node;
     if view.replicas_on(id).next().is_some() || !view.moves.is_empty() {
@@ -230,14 +226,6 @@ fn check_node_placement(view: &ClusterView, node: &NodeView, items: &mut Vec<Clu
         let remedy = "A rebalance gives it its share.";
         let item = Severity::Notice.item(problem, remedy, "resize.md#add-nodes");
         items.push(ClusterProblem { action: Some(RemedyAction::Rebalance), ..item });
-    } else if node.reachable
-        && view.shards.iter().all(|it| it.replicas.len() >= REPLICAS_PER_SHARD)
-        // If a node has failed or is draining, this one may be its replacement and needs no split.
-        && view.nodes.iter().all(|it| it.reachable && it.fault.is_none() && !it.draining)
-    {
-        let problem = format!("Node {id} has no replicas, because there are too few shards");
-        let remedy = "Double them with `switchboard shard split`, and rebalance.";
-        items.push(Severity::Notice.item(problem, remedy, "split.md#split"));
     }
 }
 
@@ -287,9 +275,9 @@ fn check_split(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
         none if none.is_empty() => Severity::Notice.item(
             problem,
             "Moves and backups have to wait for the end.",
-            "split.md#split",
+            "resize.md#split-shards",
         ),
-        failures => Severity::Warning.item(problem, failures, "split.md#failures"),
+        failures => Severity::Warning.item(problem, failures, "resize.md#a-split-is-stalled"),
     };
     items
         .push(ClusterProblem { action: (to > shards).then_some(RemedyAction::AbortSplit), ..item });
@@ -305,7 +293,7 @@ fn check_processes(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
                 "Devices cannot send messages. Start `switchboard {command}`, or read in its log \
                  why it cannot register."
             );
-            items.push(Severity::Warning.item(problem, remedy, "inspect.md#alarms"));
+            items.push(Severity::Warning.item(problem, remedy, "monitor.md#alarms"));
         }
         for process in processes {
             let source = format!("{title} {}", process.name);
@@ -317,7 +305,67 @@ fn check_processes(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
 
 /// The text of an alarm contains its remedy. `label` names the `source` in a line.
 fn alarm_item(source: &str, label: &str, alarm: &str) -> ClusterProblem {
-    let item = Severity::Warning.item(format!("{source} has an alarm"), alarm, "inspect.md#alarms");
+    let item = Severity::Warning.item(format!("{source} has an alarm"), alarm, "monitor.md#alarms");
     let is_failure = REFUSAL_WORDS.iter().any(|words| alarm.contains(words));
     ClusterProblem { line: format!("{label}: {alarm}"), is_failure, ..item }
+}
+
+/// The advice for a node that does not answer depends on what has become of its copies.
+///
+/// Returns the remedy, and the section of the manual that has the details.
+fn advise_on_silent_node(view: &ClusterView, node: &NodeView) -> (String, &'static str) {
+    let id = node.node;
+    if lacks_majority(view, node) {
+        let remedy = "Start it again. If too few nodes can return for a majority, stop the others, \
+                      save their data with `switchboard backup create --from DIR FILE`, and restore \
+                      that backup.";
+        return (remedy.to_owned(), "repair.md#two-of-three-nodes-are-down");
+    }
+    if node.returning {
+        let remedy = "Keep it running. It answers again once it is readmitted with its new disk.";
+        return (remedy.to_owned(), "repair.md#a-node-has-lost-its-disk");
+    }
+    let remove = format!("`switchboard node remove {id}`");
+    let drain = format!("drain this one, and run {remove}");
+    let remedy = match find_replacement(view, node) {
+        _ if view.replicas_on(id).next().is_none() => {
+            format!("Any copies that it had have been replaced. Start it again, or run {remove}.")
+        }
+        Some(ReplacementStatus { obstacle, .. }) if !obstacle.is_empty() => format!(
+            "Start it again. Its copies will not be replaced, because {obstacle}. If it cannot \
+             return, add a node unless one is spare, {drain}."
+        ),
+        Some(ReplacementStatus { due_in_ms: 0, .. }) => {
+            format!("Its copies are being replaced. Start it again, or run {remove} afterwards.")
+        }
+        Some(ReplacementStatus { due_in_ms, .. }) => format!(
+            "Start it again. Otherwise its copies will be replaced in {}. If it cannot return, {drain}.",
+            format_wait(*due_in_ms)
+        ),
+        // The meta group elects its leader, or that runs release 0.6.0.
+        None => {
+            format!("Start it again. If it cannot return, add a node unless one is spare, {drain}.")
+        }
+    };
+    (remedy, "repair.md#a-node-has-died")
+}
+
+/// A drain needs a majority of the meta group, and of each shard on the node.
+fn lacks_majority(view: &ClusterView, node: &NodeView) -> bool {
+    let voters = view.nodes.iter().filter(|it| it.meta_voter);
+    let mut stopped = view.shards.iter().filter(|shard| !shard.has_majority());
+    !is_majority(voters.map(|voter| voter.reachable))
+        || stopped.any(|shard| shard.replicas.iter().any(|replica| replica.node == node.node))
+}
+
+fn find_replacement<'a>(view: &'a ClusterView, node: &NodeView) -> Option<&'a ReplacementStatus> {
+    let leader = view.node(view.meta_leader?)?;
+    leader.report.replacements.iter().find(|replacement| replacement.node_id == node.node)
+}
+
+fn format_wait(ms: u64) -> String {
+    match ms.div_ceil(1_000) {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds => format!("{} min", seconds.div_ceil(60)),
+    }
 }

@@ -32,7 +32,10 @@ use tokio::time::{Instant, sleep, timeout};
 pub use self::call::{AttemptVerdict, Destination, LeaderCall, PendingOutcomes, Reach};
 use self::order::{CallOrder, OrderTicket, Turn};
 use super::{leaders::Leaders, replicas::Replicas};
-use crate::limits::{HOLD_MAX, HOLD_PAUSE_MAX, SUCCESSOR_CHECK_INTERVAL};
+use crate::limits::{HOLD_MAX, HOLD_PAUSE_MAX};
+
+/// A forwarded request is repeated if its node is silent at two checks in a row, and has a successor.
+const SUCCESSOR_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The pauses between the attempts of one call.
 #[derive(Clone, Copy)]
@@ -270,9 +273,12 @@ impl<'a, C: LeaderCall> HeldCall<'a, C> {
             if shard.is_some_and(|shard| lost.contains(&shard)) {
                 continue;
             }
-            let ordered_shard = shard.filter(|_| self.call.is_ordered());
-            let ticket =
-                ordered_shard.map(|shard| self.holder.order.enter(shard, leaders.shard_count()));
+            let ticket = match shard {
+                Some(shard) if self.call.is_ordered() => {
+                    Some(self.holder.order.enter(shard, leaders.shard_count()))
+                }
+                _ => None,
+            };
             let mut part = ShardPart { shard, positions, ticket };
             let leader = leaders.leader_of(shard);
             if part.take_turn(leader) == Turn::Now {
@@ -310,7 +316,9 @@ impl<'a, C: LeaderCall> HeldCall<'a, C> {
                 schedule.wait().await;
             }
             if !schedule.has_time_left() {
-                if let Some(shard) = part.shard.filter(|_| self.hold_max == HOLD_MAX) {
+                if self.hold_max == HOLD_MAX
+                    && let Some(shard) = part.shard
+                {
                     self.holder.mark_shard_lost(shard);
                 }
                 return;
@@ -352,7 +360,9 @@ impl<'a, C: LeaderCall> HeldCall<'a, C> {
         let mut answer = pin!(self.wait_for_answer(leader, &shards, items, waited));
         // The first poll queues the items. Only then may later calls follow.
         let first_poll = poll!(answer.as_mut());
-        parts.iter_mut().flat_map(|part| &mut part.ticket).for_each(OrderTicket::mark_sent);
+        for ticket in parts.iter_mut().flat_map(|part| &mut part.ticket) {
+            ticket.mark_sent();
+        }
         let answer = match first_poll {
             Poll::Ready(answer) => answer,
             Poll::Pending => answer.await,
@@ -397,7 +407,10 @@ impl<'a, C: LeaderCall> HeldCall<'a, C> {
         let mut answer = self.call.ask(leader, items, waited);
         // Later calls wait behind an ordered one.
         let may_give_up = self.call.is_repeatable() || self.call.is_ordered();
-        let Some(node) = leader.filter(|_| may_give_up) else { return answer.await };
+        let node = match leader {
+            Some(node) if may_give_up => node,
+            _ => return answer.await,
+        };
         let mut was_succeeded = false;
         loop {
             if let Ok(outcomes) = timeout(SUCCESSOR_CHECK_INTERVAL, &mut answer).await {
@@ -416,7 +429,7 @@ impl<'a, C: LeaderCall> HeldCall<'a, C> {
     }
 }
 
-/// A leader knows a held call by a time of waiting that is not 0.
+/// A held call reports at least this wait, because a leader takes 0 for a call that was not held.
 const WAITED_MIN: Duration = Duration::from_millis(1);
 
 impl ShardPart<'_> {

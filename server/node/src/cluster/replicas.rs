@@ -20,6 +20,9 @@ use self::activity::ActivityHistory;
 use super::peers::{PeerNodes, claims::OwnCluster};
 use crate::{errors, limits};
 
+/// A group may be without a leader for at least this many election timeouts.
+const LEADERLESS_ELECTION_TIMEOUTS: u32 = 4;
+
 /// The replicas on this node: of the meta group, and of some or all shards.
 pub struct Replicas {
     peers: Arc<PeerNodes>,
@@ -240,7 +243,7 @@ impl Replicas {
 
     /// How long a group may be without a leader before that is more than an election.
     pub(crate) fn leaderless_max(&self) -> Duration {
-        let elections = self.raft.options().election_timeout * limits::LEADERLESS_ELECTION_TIMEOUTS;
+        let elections = self.raft.options().election_timeout * LEADERLESS_ELECTION_TIMEOUTS;
         limits::LEADERLESS_MAX.max(elections)
     }
 
@@ -310,12 +313,12 @@ impl Replicas {
 
     /// The owner of a shard, if that is another cell.
     pub fn other_cell_of(&self, shard: u32) -> Option<CellId> {
-        self.read_meta(|meta| {
+        let owner = self.read_meta(|meta| {
             let map = meta.cells().filter(|map| map.is_active())?;
             let owner = map.shards.get(shard as usize)?.cell;
             (owner != map.own && !map.cell(owner).is_removed).then_some(owner)
-        })
-        .filter(|_| !self.raft.is_waiting_for_cells())
+        })?;
+        if self.raft.is_waiting_for_cells() { None } else { Some(owner) }
     }
 
     /// The phase of this cell; `None` if the cluster is not a cell.
@@ -351,9 +354,12 @@ impl Replicas {
         (0..).zip(&map.shards).find_map(|(shard, owner): (u32, _)| {
             let cell = map.cell(owner.cell);
             let is_own = owner.cell == map.own;
-            let command = match cell.is_removed {
-                true => "remove",
-                false => (is_own && owner.group.is_none()).then_some("resume")?,
+            let command = if cell.is_removed {
+                "remove"
+            } else if is_own && owner.group.is_none() {
+                "resume"
+            } else {
+                return None;
             };
             Some(format!(
                 "no cell has shard {shard}: when all cells answer, repeat `switchboard cell \
@@ -371,10 +377,14 @@ impl Replicas {
 
     /// Fails if the shard does not exist or belongs to another cell.
     pub fn check_own_shard(&self, shard: u32) -> Result<(), Status> {
-        self.read_meta(|meta| match shard < meta.shards() {
-            true if meta.serves(shard) => Ok(()),
-            true => Err(errors::shard_of_other_cell(shard)),
-            false => Err(errors::unknown_shard(shard)),
+        self.read_meta(|meta| {
+            if shard >= meta.shards() {
+                Err(errors::unknown_shard(shard))
+            } else if meta.serves(shard) {
+                Ok(())
+            } else {
+                Err(errors::shard_of_other_cell(shard))
+            }
         })
     }
 

@@ -1,6 +1,6 @@
 //! The shard map, with which clients send each request straight to the leader of its shard.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use switchboard_api::v1;
 use switchboard_engine::{CellId, CellMap, MetaState, NodeInfo};
@@ -12,6 +12,9 @@ use crate::{
     limits,
     responses::{StreamSender, end_with_error, end_with_shutdown_error},
 };
+
+/// Changes within this time share one new shard map.
+const SHARD_MAP_DELAY: Duration = Duration::from_millis(5);
 
 /// Tells clients which nodes have and lead each shard.
 pub(crate) struct ShardMap {
@@ -59,7 +62,8 @@ impl ShardMap {
     fn find_serving_leader(&self, shard: u32) -> Option<u64> {
         let is_cut_off =
             self.replicas.shard_replica(shard).is_some_and(|it| it.is_cut_off_leader());
-        self.leaders.leader_of(shard).filter(|_| !is_cut_off)
+        let leader = self.leaders.leader_of(shard);
+        if is_cut_off { None } else { leader }
     }
 
     /// Publishes every change of the shard map to its watchers.
@@ -73,7 +77,7 @@ impl ShardMap {
                 () = self.leaders.changed() => {}
                 () = tokio::time::sleep(limits::SHARD_MAP_INTERVAL) => {}
             }
-            tokio::time::sleep(limits::SHARD_MAP_DELAY).await;
+            tokio::time::sleep(SHARD_MAP_DELAY).await;
             let map = self.current_shard_map();
             self.latest.send_if_modified(|published| {
                 let is_changed = *published != map;
@@ -124,7 +128,10 @@ pub fn node_infos(meta: &MetaState) -> Vec<v1::NodeInfo> {
 
 /// The other cells, with their shards and their URLs for devices.
 pub(super) fn list_routes(map: &CellMap) -> Vec<v1::CellRoute> {
-    let routes = map.others().filter(|_| map.is_active()).map(|(id, cell)| v1::CellRoute {
+    if !map.is_active() {
+        return Vec::new();
+    }
+    let routes = map.others().map(|(id, cell)| v1::CellRoute {
         name: cell.name.clone(),
         shards: list_shards_of(map, id),
         device_urls: cell.device_urls.clone(),

@@ -31,6 +31,11 @@ use super::{
 };
 use crate::limits;
 
+/// Links from this node to each other cell. One is used, and the others stand by.
+const CELL_LINKS: usize = 3;
+/// Connections for reports and copies that this node keeps open.
+const CELL_CHANNELS_MAX: usize = 4_096;
+
 /// The id under which a cell gets forwarded requests.
 pub(crate) fn node_of_cell(cell: CellId) -> NodeId {
     NodeId::MAX - NodeId::from(cell)
@@ -79,7 +84,10 @@ impl PeerNodes {
     pub fn connect_cells(&self, map: &CellMap) {
         let mut table = self.cells.links.write();
         let mut before = std::mem::take(&mut *table);
-        for (id, cell) in map.others().filter(|_| map.is_active()) {
+        if !map.is_active() {
+            return;
+        }
+        for (id, cell) in map.others() {
             let is_same = |it: &Arc<CellLinks>| {
                 (it.cell.cluster_id, &it.cell.addresses) == (cell.cluster_id, &cell.addresses)
             };
@@ -108,8 +116,7 @@ impl PeerNodes {
         let stop = self.stop.child_token();
         let count = cell.addresses.len();
         let first = first % count.max(1);
-        let addresses =
-            cell.addresses.iter().cycle().skip(first).take(count.min(limits::CELL_LINKS));
+        let addresses = cell.addresses.iter().cycle().skip(first).take(count.min(CELL_LINKS));
         let links = addresses
             .map(|it| PeerLink::start(self.cell_target(it, cell.cluster_id), stop.clone()))
             .collect();
@@ -164,7 +171,7 @@ impl PeerNodes {
         if let Some(channel) = channels.get(address) {
             return Ok(channel.clone());
         }
-        if channels.len() >= limits::CELL_CHANNELS_MAX {
+        if channels.len() >= CELL_CHANNELS_MAX {
             channels.clear();
         }
         let endpoint = self.cell_target(address, [0; 16]).endpoint().map_err(io::Error::other)?;

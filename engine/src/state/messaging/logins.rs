@@ -1,0 +1,221 @@
+//! Decides which logins are valid. `Revoke` invalidates login tokens, `Erase` removes a user, and
+//! `ClaimWithToken` is refused if its token was revoked.
+//!
+//! Sessions that were claimed before a revocation stay until they are released. So even a new shard
+//! leader can tell which gateways must close these connections.
+
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+use smallvec::SmallVec;
+
+use super::{
+    access::AccessTable,
+    mailboxes::ShardMailboxes,
+    revocations::{Revocation, Revocations},
+    sessions::ShardSessions,
+    user_map::{DeviceWriter, UserMap, UserView},
+    users::Mailbox,
+};
+use crate::{
+    ALL_DEVICES, DeviceId, PRIMARY_DEVICE, Session, ShardRange, ValueKey,
+    command::{Claim, ClaimWithToken, Erase, Revoke},
+    format::FORMAT_LASTING_REVOCATIONS,
+    reply::{ClaimReply, CommandStatus, EraseReply, RevokeReply},
+    state::{ApplyContext, GroupHeader, values::ValueState},
+};
+
+/// The result of [`Shard::revoked_sessions`](crate::Shard::revoked_sessions).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RevokedSessions {
+    /// The revoked sessions, which the caller must close and release.
+    pub sessions: Vec<Session>,
+    /// All sessions revoked up to this position are released. Pass it as `after` in the next call.
+    pub settled: u64,
+}
+
+/// The part of a shard's state that decides whether a login is valid.
+pub(crate) struct ShardLogins<'a> {
+    pub(in crate::state) header: &'a RwLock<GroupHeader>,
+    pub(in crate::state) users: &'a UserMap,
+    pub(in crate::state) revocations: &'a RwLock<Arc<Revocations>>,
+    pub(in crate::state) access: &'a RwLock<AccessTable>,
+}
+
+impl ShardLogins<'_> {
+    fn sessions(&self) -> ShardSessions<'_> {
+        ShardSessions { users: self.users }
+    }
+
+    pub(in crate::state) fn claim_with_token(
+        &self,
+        context: &ApplyContext,
+        command: &ClaimWithToken,
+    ) -> ClaimReply {
+        let ClaimWithToken { claim, token_issued_at_ms } = command;
+        if self.is_revoked(&claim.device, *token_issued_at_ms) {
+            return ClaimReply::refused(CommandStatus::Fenced);
+        }
+        self.sessions().claim(context, claim)
+    }
+
+    pub(crate) fn answer_repeated_claim(
+        &self,
+        claim: &Claim,
+        mailboxes: &ShardMailboxes<'_>,
+    ) -> Option<ClaimReply> {
+        let device = &claim.device;
+        let session = self.users.read(&device.user, |user| {
+            let known = user.device(device.device)?;
+            let keeps_token =
+                claim.push_token.is_empty() || known.push_token() == Some(&claim.push_token);
+            if keeps_token { known.session() } else { None }
+        })?;
+        let is_same_connection = session.connection_id == claim.connection_id
+            && session.gateway_id == claim.gateway_id
+            && session.incarnation == claim.incarnation;
+        if !is_same_connection || self.revocations.read().has_revoked_after(device, session.epoch) {
+            return None;
+        }
+        let mailbox = mailboxes.stat(device, 0);
+        Some(ClaimReply {
+            epoch: session.epoch,
+            connected_at_ms: session.connected_at_ms,
+            tail: mailbox.tail,
+            backlog: mailbox.messages,
+            ..ClaimReply::refused(CommandStatus::Ok)
+        })
+    }
+
+    #[inline(never)]
+    pub(in crate::state) fn revoke(&self, context: &ApplyContext, command: &Revoke) -> RevokeReply {
+        let is_lasting = context.has_format(FORMAT_LASTING_REVOCATIONS);
+        if !self.add_revocation(context, &command.device, is_lasting) {
+            return RevokeReply::refused(CommandStatus::Overloaded);
+        }
+        let sessions = self.sessions_claimed_before(&command.device, context.position.get());
+        RevokeReply { status: CommandStatus::Ok, revoked_at_ms: context.unix_ms, sessions }
+    }
+
+    #[inline(never)]
+    pub(in crate::state) fn erase(
+        &self,
+        context: &ApplyContext,
+        command: &Erase,
+        values: &ValueState,
+    ) -> EraseReply {
+        let user = DeviceId { user: command.user.clone(), device: ALL_DEVICES };
+        if !self.add_revocation(context, &user, false) {
+            return EraseReply::refused(CommandStatus::Overloaded);
+        }
+        let sessions = self.sessions_claimed_before(&user, context.position.get());
+        self.access.write().erase(&command.user);
+        values.table.lock().remove_all(&ValueKey::of_user(&command.user), context.now_ms);
+        self.users.write(&command.user, |user| {
+            let mut reply = EraseReply { sessions, ..EraseReply::refused(CommandStatus::Ok) };
+            user.for_each_device(|device| {
+                context.drop_expired(device);
+                reply.devices += 1;
+                reply.messages += device.view().mailbox().usage().messages;
+                erase_device(device);
+            });
+            reply
+        })
+    }
+
+    /// Whether a revocation covers what was issued to a device at the Unix time `issued_at_ms`.
+    pub(in crate::state) fn is_revoked(&self, device: &DeviceId, issued_at_ms: u64) -> bool {
+        // Read the recent revocations first, because they move from there to the access table.
+        let is_recently_revoked = self.revocations.read().covers(device, |revoked_at_ms| {
+            let header = self.header.read();
+            header.calendar.may_precede(issued_at_ms, revoked_at_ms, header.log_time_ms)
+        });
+        is_recently_revoked || self.access.read().has_old_revocation(device, issued_at_ms)
+    }
+
+    fn add_revocation(&self, context: &ApplyContext, device: &DeviceId, is_lasting: bool) -> bool {
+        let position = context.position.get();
+        let revocation = Revocation { position, at_ms: context.now_ms, is_lasting };
+        Arc::make_mut(&mut self.revocations.write()).insert(device, revocation)
+    }
+
+    /// Removes the expired revocations from the table of recent ones, and keeps their dates in the
+    /// access table. `own` is the range of the shard.
+    pub(in crate::state) fn retire_revocations(&self, now_ms: u64, format: u8, own: ShardRange) {
+        if !self.revocations.read().has_expired_revocation(now_ms) {
+            return;
+        }
+        let keeps_dates = u32::from(format) >= FORMAT_LASTING_REVOCATIONS;
+        let calendar = self.header.read().calendar.clone();
+        // The lock stays held, so that a reader finds each revocation in one of the two tables.
+        let mut table = self.revocations.write();
+        while let Some((revocation, device)) = Arc::make_mut(&mut table).pop_expired(now_ms) {
+            if keeps_dates && self.stays_with_user(revocation, &device, own) {
+                let date_ms = calendar.final_unix_ms(revocation.at_ms);
+                self.access.write().add_old_revocation(&device, date_ms);
+            }
+        }
+    }
+
+    /// False if keeping the revocation could keep the name of an erased user.
+    fn stays_with_user(&self, revocation: Revocation, device: &DeviceId, own: ShardRange) -> bool {
+        // During a split, the trim may already have passed a user of the other half.
+        if !own.contains(&device.user) {
+            return false;
+        }
+        let may_be_erasure = !revocation.is_lasting && device.device == ALL_DEVICES;
+        if !may_be_erasure {
+            return true;
+        }
+        self.users.read(&device.user, |user| is_in_use(user, revocation))
+    }
+
+    /// Returns the sessions claimed before a position, for one device or for all of a user's
+    /// devices.
+    fn sessions_claimed_before(&self, device: &DeviceId, position: u64) -> SmallVec<[Session; 1]> {
+        let mut sessions = self.sessions().locate(&device.user).sessions;
+        sessions.retain(|session| {
+            let is_addressed = [ALL_DEVICES, session.device.device].contains(&device.device);
+            is_addressed && session.epoch < position
+        });
+        sessions
+    }
+
+    pub(crate) fn revoked_sessions(&self, after: u64) -> RevokedSessions {
+        // Copy the revocations, because holding their lock during the look-ups would block `Revoke`
+        // and `Erase`.
+        let revocations: Vec<(u64, DeviceId)> = {
+            let revocations = self.revocations.read();
+            revocations
+                .newer_than(after)
+                .map(|(it, device)| (it.position, device.clone()))
+                .collect()
+        };
+        let mut found = RevokedSessions { sessions: Vec::new(), settled: after };
+        for (position, device) in revocations {
+            found.sessions.extend(self.sessions_claimed_before(&device, position));
+            if found.sessions.is_empty() {
+                found.settled = position;
+            }
+        }
+        found
+    }
+}
+
+/// True if the user has something that an erasure at the time of `revocation` would have removed.
+/// Messages do not count, because anybody can write to an erased user.
+fn is_in_use(user: UserView<'_>, revocation: Revocation) -> bool {
+    user.devices().any(|device| {
+        let is_registered = device.number() != PRIMARY_DEVICE && !device.is_erased();
+        let has_new_session = device.session().is_some_and(|it| it.epoch > revocation.position);
+        is_registered || has_new_session || device.has_keys() || device.has_push_token()
+    })
+}
+
+/// Removes everything but the session. The device is removed when the session ends.
+fn erase_device(device: &mut DeviceWriter<'_, '_>) {
+    device.change_mailbox(Mailbox::clear);
+    device.set_push_token(None);
+    device.set_keys(None);
+    device.set_erased(device.view().number() != PRIMARY_DEVICE);
+}
