@@ -99,6 +99,12 @@ impl SimFiles {
         self.disk.lock().fail_write_at = Some(operation);
     }
 
+    /// Fails the next write for lack of space, even if it only overwrites, as btrfs can.
+    #[doc(hidden)]
+    pub fn lack_space_once(&self) {
+        self.disk.lock().lacks_space_once = true;
+    }
+
     /// Limits the total size of all files. `None` removes the limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.disk.lock().capacity = bytes;

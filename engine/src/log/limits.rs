@@ -72,7 +72,7 @@ pub const RECOVERY_AHEAD_MAX: usize = 2;
 pub(super) const DEFERRED_WRITE_US_MAX: u64 = 1_000;
 /// And while at most this many bytes are queued. A larger write is worth a change of thread.
 pub(super) const DEFERRED_BYTES_MAX: u64 = 64 * 1024;
-/// Pause between attempts to prepare a segment on a full disk, in milliseconds.
+/// Pause between attempts to write to a full disk, in milliseconds.
 pub const FULL_RETRY_MS: u64 = 200;
 /// Opening a log measures which [`WriteMethod`](super::WriteMethod) is faster. This is the size of
 /// each measured write in bytes.

@@ -11,11 +11,12 @@ use parking_lot::{Mutex, RwLock};
 use super::append_queue::{AppendQueue, QueuedAppend};
 use super::error::{AppendError, FileError};
 use super::index::LogIndex;
+use super::limits::FULL_RETRY_MS;
 use super::options::{LogOptions, WriterMode};
 use super::segment_pool::SegmentPool;
 use super::signal::ChangeSignal;
 use crate::budget::BackgroundBudget;
-use crate::fs::{FileLock, Files};
+use crate::fs::{FileLock, Files, lacks_space};
 
 pub(super) struct LogShared {
     pub(super) files: Arc<dyn Files>,
@@ -37,6 +38,8 @@ pub(super) struct LogShared {
     pub(super) checkpoint_reserve_bytes: AtomicU64,
     /// Whether writes of frames bypass the page cache.
     pub(super) writes_direct: bool,
+    /// See [`Self::write_when_possible`]. An embedded store tells its caller instead.
+    pub(super) waits_for_space: bool,
     /// Whether written entries stay in memory. False while none of them is likely to be read.
     pub(super) keeps_recent: AtomicBool,
     pub(super) counters: LogCounters,
@@ -83,6 +86,25 @@ impl LogCounters {
 }
 
 impl LogShared {
+    /// Calls `write`, which must write and sync a whole frame.
+    ///
+    /// A file system that copies on write needs free space even inside a prepared segment. A node then
+    /// waits for space, as it waits for a hung disk.
+    #[expect(clippy::disallowed_methods, reason = "the write blocks its thread anyway")]
+    pub(super) fn write_when_possible<T>(
+        &self,
+        mut write: impl FnMut() -> Result<T, FileError>,
+    ) -> Result<T, FileError> {
+        loop {
+            let written = write();
+            let is_disk_full = written.as_ref().is_err_and(|fault| lacks_space(&fault.error));
+            if !is_disk_full || !self.waits_for_space || self.queue.lock().is_stopping {
+                return written;
+            }
+            std::thread::sleep(Duration::from_millis(FULL_RETRY_MS));
+        }
+    }
+
     /// Closes the log after a failed write or sync. `in_flight` contains the appends that the
     /// writer has already taken from the queue.
     pub(super) fn poison(&self, error: FileError, in_flight: Vec<QueuedAppend>) {

@@ -12,7 +12,8 @@
 //! unconfirmed until another one follows, so the log writes an empty frame after some idle time.
 //!
 //! A failed write or sync closes the log until it is opened again. Data that a failed sync lost
-//! stays lost, even if a second sync succeeds.
+//! stays lost, even if a second sync succeeds. There is one exception: if the disk is full, a node
+//! repeats both the write and the sync.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -181,7 +182,8 @@ impl FrameWriter {
         let kind = FrameKind::Records;
         let seed = crc_seed(&shared.disk_id);
         let crc = frame.finish(kind, place, durable_until, self.last_frame_crc, seed);
-        let written = self.output.write(&self.active.file, &buffer, self.end);
+        let written =
+            shared.write_when_possible(|| self.output.write(&self.active.file, &buffer, self.end));
         self.end += buffer.len() as u64;
         shared.budget.note_logged(buffer.len() as u64);
         self.reuse_buffer(buffer);
@@ -333,15 +335,17 @@ impl FrameWriter {
     ) -> Result<(), FileError> {
         let output = SegmentOutput::open(&*shared.files, &file, shared.writes_direct)?;
         let mut buffer = std::mem::take(&mut self.buffer);
-        self.last_frame_crc = segment_header::write(
-            &file,
-            &output,
-            &shared.disk_id,
-            self.durable_groups.states(),
-            LogPlace { segment: self.sequence(), offset: self.end },
-            self.last_frame_crc,
-            &mut buffer,
-        )?;
+        self.last_frame_crc = shared.write_when_possible(|| {
+            segment_header::write(
+                &file,
+                &output,
+                &shared.disk_id,
+                self.durable_groups.states(),
+                LogPlace { segment: self.sequence(), offset: self.end },
+                self.last_frame_crc,
+                &mut buffer,
+            )
+        })?;
         self.output = output;
         self.end = buffer.len() as u64;
         self.reuse_buffer(buffer);

@@ -70,6 +70,9 @@ impl FileHandle for SimFile {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let mut disk = self.disk.lock();
         self.check_writable(&disk)?;
+        if std::mem::take(&mut disk.lacks_space_once) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         let mut inode = self.inode.lock();
         let end = offset.saturating_add(bytes.len() as u64);
         disk.check_space(end.saturating_sub(inode.cached.len() as u64), &inode)?;

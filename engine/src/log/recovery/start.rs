@@ -77,6 +77,7 @@ pub(super) fn start(
         truncated_bytes,
         checkpoint_reserve_bytes: 0.into(),
         writes_direct,
+        waits_for_space: log_use == LogUse::Node,
         keeps_recent: (log_use == LogUse::Node).into(),
         counters: LogCounters::default(),
         damage: Mutex::default(),

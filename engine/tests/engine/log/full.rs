@@ -125,3 +125,19 @@ fn appends_beyond_the_queue_limit_are_refused() {
     log.flush().unwrap();
     log.append_wait(vec![entry(1, 3, 3_000)]).unwrap();
 }
+
+#[test]
+fn a_node_waits_for_space_if_even_a_prepared_segment_needs_some() {
+    let disk = SimFiles::new(1);
+    let log = open_with(&disk, options()).unwrap();
+    // The header of a second segment is among the failed writes.
+    let entry_count = SEGMENT_BYTES / 4_096 + 1;
+    for index in 0..entry_count {
+        disk.lack_space_once();
+        log.append_wait(vec![entry(1, index, 3_000)]).unwrap();
+    }
+    disk.power_cut();
+    drop(log);
+    let log = open_with(&disk, options()).unwrap();
+    assert_eq!(read_indexes(&log, 1), Vec::from_iter(0..entry_count));
+}
