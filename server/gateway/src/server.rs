@@ -248,8 +248,8 @@ fn accept_devices(
         let _entered = event_loop.enter();
         spawn_tracked(&gateway.tasks, accept_tcp(login.clone(), listener));
     }
-    if let Some(endpoint) = listeners.quic {
-        spawn_tracked(&gateway.tasks, accept_quic(login, endpoint));
+    if let Some(listener) = listeners.quic {
+        spawn_tracked(&gateway.tasks, accept_quic(login, listener));
     }
     if let Some(identity) = listeners.identity {
         let interval = Duration::from_millis(gateway.config.tls_reload_ms);

@@ -12,14 +12,14 @@
 mod delimited;
 mod listeners;
 mod proxy_header;
-mod quic;
+pub(crate) mod quic;
 mod socket;
 mod tls;
 mod upgrade;
 mod websocket;
 
 pub(crate) use self::{
-    listeners::{Listener, ListenerProtocol, Listeners, require_loopback},
+    listeners::{Listener, ListenerProtocol, Listeners, QuicListener, require_loopback},
     proxy_header::read_proxy_header,
     socket::{DeviceSocket, SocketEvent},
     tls::TlsStream,

@@ -47,9 +47,15 @@ impl ServerPorts {
     /// Puts the connections of `listener` under `rule`.
     #[must_use]
     pub fn limit(&self, listener: TcpListener, rule: PortRule) -> LimitedListener {
+        LimitedListener { listener, limit: self.add(rule) }
+    }
+
+    /// Adds a port whose owner [counts](PortLimit::admit) the connections itself.
+    #[must_use]
+    pub fn add(&self, rule: PortRule) -> Arc<PortLimit> {
         let limit = Arc::new(PortLimit::new(rule));
         self.0.lock().push(limit.clone());
-        LimitedListener { listener, limit }
+        limit
     }
 
     /// The text of the alarm, if a port has lately turned a client away.

@@ -11,7 +11,7 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use quinn::{Endpoint, Incoming, VarInt};
+use quinn::{Connection, Incoming, VarInt};
 use rustls::ServerConfig;
 use switchboard_api::device::v1::error::Code;
 use switchboard_process::{
@@ -39,8 +39,8 @@ use crate::{
     limits::{CLOSE_TIMEOUT, TCP_UNSENT_BYTES_MAX},
     metrics::GatewayMetrics,
     transport::{
-        DeviceSocket, DeviceStream, Listener, ListenerProtocol, TlsStream, read_proxy_header,
-        upgrade,
+        DeviceSocket, DeviceStream, Listener, ListenerProtocol, QuicListener, TlsStream,
+        read_proxy_header, upgrade,
     },
 };
 
@@ -72,8 +72,7 @@ pub(crate) async fn accept_tcp(login: Arc<LoginService>, listener: Listener) {
 
 /// Whether the port that a device has come to has room for it.
 enum PortRoom {
-    /// Without a slot for QUIC, whose connections need no open file.
-    Admitted(Option<ConnectionSlot>),
+    Admitted(ConnectionSlot),
     Full,
 }
 
@@ -86,7 +85,7 @@ fn spawn_login<F: Future<Output = ()> + Send + 'static>(
     serve: impl FnOnce(PortRoom) -> F,
 ) {
     let task: BoxFuture<'static, ()> = match admission {
-        Admission::Admitted(slot) => Box::pin(serve(PortRoom::Admitted(Some(slot)))),
+        Admission::Admitted(slot) => Box::pin(serve(PortRoom::Admitted(slot))),
         Admission::Spare(spare) => {
             limit.note_full();
             let refusal = Box::pin(serve(PortRoom::Full));
@@ -301,28 +300,40 @@ async fn handle_websocket_connection(
 }
 
 /// Accepts connections until the gateway shuts down. Open connections continue.
-pub(crate) async fn accept_quic(login: Arc<LoginService>, endpoint: Endpoint) {
+pub(crate) async fn accept_quic(login: Arc<LoginService>, listener: QuicListener) {
+    let QuicListener { endpoint, limit } = listener;
     loop {
         let incoming = tokio::select! {
             () = login.gateway.drain.wait_for_shutdown() => break,
             incoming = endpoint.accept() => incoming,
         };
         let Some(incoming) = incoming else { break };
-        let task_login = login.clone();
-        spawn_tracked(&login.gateway.tasks, async move {
-            handle_quic_connection(&task_login, incoming).await
-        });
+        spawn_tracked(&login.gateway.tasks, admit_quic(login.clone(), incoming, limit.clone()));
     }
     endpoint.set_server_config(None);
 }
 
-async fn handle_quic_connection(login: &Arc<LoginService>, incoming: Incoming) {
+/// Counts a connection only after its handshake, because a first packet can have a forged sender.
+async fn admit_quic(login: Arc<LoginService>, incoming: Incoming, limit: Arc<PortLimit>) {
     let hello_deadline = login.hello_deadline();
     let connection = match timeout_at(hello_deadline, incoming).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => return debug!(%error, "QUIC handshake failed"),
         Err(_) => return debug!("QUIC handshake timed out"),
     };
+    let admission = limit.admit().await;
+    let task_login = login.clone();
+    spawn_login(&login, &Handle::current(), &limit, admission, move |room| async move {
+        handle_quic_connection(&task_login, connection, room, hello_deadline).await;
+    });
+}
+
+async fn handle_quic_connection(
+    login: &Arc<LoginService>,
+    connection: Connection,
+    room: PortRoom,
+    hello_deadline: Instant,
+) {
     // The handshake has proven that the device owns this address. The address may change later, but
     // the connection still counts against the limit of the first address.
     let ip = connection.remote_address().ip().to_canonical();
@@ -341,8 +352,7 @@ async fn handle_quic_connection(login: &Arc<LoginService>, incoming: Incoming) {
         }
     };
     // The stream keeps the connection open after `connection` is dropped.
-    let client =
-        ClientAddress { ip, slot, room: PortRoom::Admitted(None), lacks_proxy_header: false };
+    let client = ClientAddress { ip, slot, room, lacks_proxy_header: false };
     let socket = DeviceSocket::delimited(DeviceStream::Quic(Box::new(join(receive, send))));
     log_in(login, socket, client, hello_deadline).await;
 }

@@ -5,7 +5,7 @@ use std::{io, net::SocketAddr, sync::Arc};
 use rustls::ServerConfig;
 use switchboard_process::{
     BindError, bind,
-    connections::{LimitedListener, PortRule, ServerPorts},
+    connections::{LimitedListener, PortLimit, PortRule, ServerPorts},
     tls::{Credentials, Identity},
 };
 
@@ -27,16 +27,20 @@ pub(crate) enum ListenerProtocol {
 }
 
 impl ListenerProtocol {
-    /// Devices may have all open files that the process can spare.
     fn port_rule(&self) -> PortRule {
-        let name = match self {
+        device_port_rule(match self {
             Self::Tcp => "TCP",
             Self::WebSocket => "WebSocket",
             Self::Tls(_) => "TLS",
-        };
-        let advice = "raise the limit of open files, or add gateways";
-        PortRule { name, connections_max: usize::MAX, files_divisor: 1, advice }
+        })
     }
+}
+
+/// Devices may have all open files that the process can spare. A device on QUIC counts as one file
+/// too, so that one number bounds the devices of a gateway, and with them its memory.
+fn device_port_rule(name: &'static str) -> PortRule {
+    let advice = "raise the limit of open files, or add gateways";
+    PortRule { name, connections_max: usize::MAX, files_divisor: 1, advice }
 }
 
 /// A bound TCP listener.
@@ -46,9 +50,14 @@ pub(crate) struct Listener {
     pub(crate) protocol: ListenerProtocol,
 }
 
+pub(crate) struct QuicListener {
+    pub(crate) endpoint: quinn::Endpoint,
+    pub(crate) limit: Arc<PortLimit>,
+}
+
 pub(crate) struct Listeners {
     pub(crate) tcp: Vec<Listener>,
-    pub(crate) quic: Option<quinn::Endpoint>,
+    pub(crate) quic: Option<QuicListener>,
     /// The certificate of TLS and QUIC.
     pub(crate) identity: Option<Arc<Identity>>,
 }
@@ -94,7 +103,8 @@ impl Listeners {
                     }
                     _ => GatewayStartError::Quic { address, source },
                 };
-                quic = Some(endpoint.map_err(error)?);
+                let limit = ports.add(device_port_rule("QUIC"));
+                quic = Some(QuicListener { endpoint: endpoint.map_err(error)?, limit });
             }
         }
         Ok(Self { tcp, quic, identity })
@@ -106,8 +116,8 @@ impl Listeners {
         for listener in &self.tcp {
             addresses.push((listener.name, listener.socket.local_addr()?));
         }
-        if let Some(endpoint) = &self.quic {
-            addresses.push(("gateway-quic", endpoint.local_addr()?));
+        if let Some(listener) = &self.quic {
+            addresses.push(("gateway-quic", listener.endpoint.local_addr()?));
         }
         Ok(addresses)
     }

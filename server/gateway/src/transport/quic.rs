@@ -89,7 +89,7 @@ fn build_transport_config(keepalive: Duration) -> TransportConfig {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::net::Ipv4Addr;
 
     use quinn::{ClientConfig, ConnectionError};
@@ -130,6 +130,17 @@ mod tests {
         let tls_key = Some(file.path().to_owned());
         StatelessResetKey::of_gateway(&GatewayConfig { name, tls_key, ..Default::default() })
             .unwrap()
+    }
+
+    /// Binds the endpoint of a gateway, and that of a device which trusts it.
+    pub(crate) fn bind_gateway_and_device() -> (Endpoint, Endpoint) {
+        let (gateway_config, device_config) = build_tls_configs();
+        let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let keepalive = Duration::from_secs(30);
+        let gateway = bind(gateway_config, reset_key_of("a", "key"), loopback, keepalive).unwrap();
+        let mut device = Endpoint::client(loopback).unwrap();
+        device.set_default_client_config(device_config);
+        (gateway, device)
     }
 
     #[test]
