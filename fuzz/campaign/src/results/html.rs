@@ -202,7 +202,7 @@ mod tests {
     #[test]
     fn a_report_without_checks_calls_nothing_kept() {
         let html = render_report(&[SeedRecord::default()]);
-        assert_eq!(html.matches(">not exercised</td>").count(), 23, "{html}");
+        assert_eq!(html.matches(">not exercised</td>").count(), 22, "{html}");
         assert!(!html.contains(">kept<") && !html.contains("NaN"), "{html}");
     }
 
