@@ -362,8 +362,9 @@ impl SegmentPool {
             self.state.lock().renamed = Some(renamed);
             return Err(error);
         }
-        // Under its old name, a wiped file would look like a damaged segment.
         let RenamedFile { file, previous } = renamed;
+        // The bytes from before a renewal must leave the disk. They are wiped only after the new name
+        // is durable, because recovery would take a wiped file with the old name for a damaged segment.
         if previous.is_some_and(|previous| previous < self.state.lock().renewed_from) {
             self.fill(&file).inspect_err(|_| self.remove(&file))?;
         }

@@ -44,17 +44,19 @@ impl MapDraft<'_> {
         true
     }
 
+    /// Takes over each owner of which `theirs` has a later version. The maps may differ in their number
+    /// of shards.
     pub(super) fn merge_owners(&mut self, theirs: &CellMap) {
         let own_count = self.map.shards.len();
         let their_count = theirs.shards.len();
         for (shard, known) in self.map.shards.iter_mut().enumerate() {
-            let parts = &theirs.shards[shard * their_count / own_count..]
-                [..their_count.div_ceil(own_count)];
+            // The shards of their map that cover this shard.
+            let first = shard * their_count / own_count;
+            let parts = &theirs.shards[first..first + their_count.div_ceil(own_count)];
             let told = (parts[0].version, parts[0].cell);
             // If the parts differ, this cell has to split first.
-            if told > (known.version, known.cell)
-                && parts.iter().all(|it| (it.version, it.cell) == told)
-            {
+            let parts_agree = parts.iter().all(|it| (it.version, it.cell) == told);
+            if parts_agree && told > (known.version, known.cell) {
                 (known.version, known.cell) = told;
             }
         }

@@ -63,12 +63,17 @@ pub fn resolve_link(base: &Uri, link: &str) -> Option<Uri> {
     let authority = host_and_port(base);
     let link = link.split('#').next()?;
     let has_scheme = link.split(['/', '?']).next()?.contains(':');
-    let absolute = match link.as_bytes() {
-        _ if has_scheme => link.to_owned(),
-        [b'/', b'/', ..] => format!("{scheme}:{link}"),
-        [b'/', ..] => format!("{scheme}://{authority}{link}"),
-        [] | [b'?', ..] => format!("{scheme}://{authority}{}{link}", base.path()),
-        _ => format!("{scheme}://{authority}{}/{link}", base.path().rsplit_once('/')?.0),
+    let absolute = if has_scheme {
+        link.to_owned()
+    } else if link.starts_with("//") {
+        format!("{scheme}:{link}")
+    } else if link.starts_with('/') {
+        format!("{scheme}://{authority}{link}")
+    } else if link.is_empty() || link.starts_with('?') {
+        format!("{scheme}://{authority}{}{link}", base.path())
+    } else {
+        let (folder, _) = base.path().rsplit_once('/')?;
+        format!("{scheme}://{authority}{folder}/{link}")
     };
     let target = parse_protected(&absolute, true).ok()?;
     let stays_on_host = target.host() == base.host() || (is_loopback(base) && is_loopback(&target));

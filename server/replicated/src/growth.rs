@@ -12,8 +12,8 @@ use switchboard_raft::{NodeOptions, RestoreError};
 
 use crate::{ClusterError, ClusterOptions, options::SEGMENT_BYTES};
 
-/// Imports the `Store` before the node starts. Keep the lock until the cluster serves: the cluster
-/// would miss what the old program writes meanwhile.
+/// Imports the `Store` before the node starts, and returns the lock on that `Store`. The caller keeps
+/// the lock until the cluster serves, because the cluster would miss later writes to the `Store`.
 pub(crate) async fn import_store(
     options: &ClusterOptions,
 ) -> Result<Option<FileLock>, ClusterError> {
@@ -21,7 +21,7 @@ pub(crate) async fn import_store(
     let mut node = NodeOptions::new(&options.dir, options.node_id, options.address());
     node.log.segment_bytes = SEGMENT_BYTES;
     let import = tokio::task::spawn_blocking(move || {
-        // The import reports a store that is in use, if it needs that store.
+        // If the lock is taken and the `Store` is still needed, the import fails with `InUse`.
         let lock = Log::lock_for_reading(&RealFiles, &source).ok();
         switchboard_raft::import_store(&source, &node).map(|()| lock)
     });

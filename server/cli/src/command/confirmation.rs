@@ -17,7 +17,7 @@ pub(super) fn ask_yes_or_no(question: &str) -> Result<bool, CommandError> {
 }
 
 /// Makes a call that begins a move. `call` gets the value of `refuse_split`. If the move needs a
-/// split, this says so first, and asks on a terminal. Scripts of earlier releases go on.
+/// split, this says so first. On a terminal it then asks, and in a script it splits without asking.
 pub(super) async fn begin_move<T, F: Future<Output = Result<T, Error>>>(
     call: impl Fn(bool) -> F,
 ) -> Result<T, Error> {
