@@ -12,7 +12,7 @@ use switchboard_api::{
         methods::GatewayService,
     },
 };
-use switchboard_transport::Backoff;
+use switchboard_transport::{Backoff, was_never_sent};
 use tokio::{
     sync::{mpsc, watch},
     time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout},
@@ -52,18 +52,20 @@ impl RegistrationTask {
     pub(super) async fn run(&self) {
         let mut name = ProcessName::new(&self.request.name, &self.request.address);
         let mut was_replaced = false;
+        let mut has_unanswered = false;
         loop {
-            let (registered, clock) = self.register(name.current()).await;
+            let (registered, clock) = self.register(name.current(), &mut has_unanswered).await;
             let end = self.renew(&registered, clock).await;
             self.publish_lost_lease();
             let successor = match end {
                 IncarnationEnd::EndedByStore => self.find_successor(&registered).await,
                 IncarnationEnd::Fenced => None,
             };
-            // A successor at the same address may be this process itself: an old registration
-            // request may have reached the store after a newer request.
+            // A successor at the same address may be this process itself: a request that got no
+            // answer may have reached the store after a newer request.
+            let may_be_own_request = has_unanswered && !was_replaced;
             if let Some(address) = &successor
-                && (was_replaced || *address != self.request.address)
+                && (!may_be_own_request || *address != self.request.address)
             {
                 let alarm = name.resolve_conflict(address);
                 self.core.alarms.set("name", Some(alarm));
@@ -94,7 +96,13 @@ impl RegistrationTask {
 
     /// Registers, and retries until it succeeds. Each attempt may start a new incarnation at the
     /// store, which ends the previous incarnation. Only the last incarnation is used.
-    async fn register(&self, name: String) -> (RegisterResponse, LeaseClock) {
+    ///
+    /// Sets `has_unanswered` if an attempt may still take effect later.
+    async fn register(
+        &self,
+        name: String,
+        has_unanswered: &mut bool,
+    ) -> (RegisterResponse, LeaseClock) {
         let request = RegisterRequest { name, ..self.request.clone() };
         let began = Instant::now();
         let mut backoff = self.core.backoff();
@@ -127,10 +135,13 @@ impl RegistrationTask {
                     debug!(node = node.health.address(), %status, "registration failed");
                     let error = error::from_status(&status);
                     is_rejected = error.is_rejected();
+                    *has_unanswered |=
+                        matches!(error, Error::OutcomeUnknown { .. }) && !was_never_sent(&status);
                     self.last_failure.send_replace(Some(error));
                     status.message().to_owned()
                 }
                 Err(_) => {
+                    *has_unanswered = true;
                     node.health.avoid_and_refresh_shard_map();
                     debug!(node = node.health.address(), "no answer to registration");
                     "no answer".to_owned()

@@ -333,12 +333,20 @@ async fn a_registration_is_renewed_and_repeated_after_its_incarnation_ended() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_processes_with_one_name_are_both_registered_and_raise_an_alarm() {
+    register_one_name_twice(["127.0.0.1:0", "127.0.0.1:1"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_process_that_outlives_its_restart_leaves_the_name_to_the_new_one() {
+    register_one_name_twice(["127.0.0.1:0"; 2]).await;
+}
+
+async fn register_one_name_twice(addresses: [&str; 2]) {
     let store = FakeStore::with_lease(1_000).await;
     let clients = [connect(&store), connect(&store)];
     let register = |n: usize| {
-        let address = format!("127.0.0.1:{n}");
         let client = clients[n].clone();
-        Registration::start(client, "g", &address, Kind::Gateway, Load::default).unwrap()
+        Registration::start(client, "g", addresses[n], Kind::Gateway, Load::default).unwrap()
     };
     let first = register(0);
     first.lease().wait_for(switchboard_sdk::Lease::is_held).await.unwrap();
