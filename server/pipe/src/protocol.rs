@@ -34,9 +34,7 @@ impl ParsedLine {
     }
 }
 
-/// Cuts the input into lines, and parses each of them alone.
-///
-/// Parses the input, in whatever pieces it arrives.
+/// Cuts the input into lines, in whatever pieces it arrives, and parses each line alone.
 pub struct LineParser {
     line_bytes_max: usize,
     finished_lines: u64,

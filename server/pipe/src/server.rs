@@ -15,6 +15,9 @@ use crate::{
     protocol::event::PipeEvent,
 };
 
+/// How long lines may stay unread after the parent has died.
+const ORPHAN_STALL_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// Why a pipe has ended early.
 #[derive(Debug, Error)]
 #[non_exhaustive]
@@ -47,6 +50,8 @@ pub struct PipeServer {
     pub stall_timeout: Duration,
     /// Cancelling this token has the same effect as the end of the input.
     pub stop: CancellationToken,
+    /// Cancel it together with `stop` if the parent has died. Unread lines then hardly delay the end.
+    pub parent_death: CancellationToken,
 }
 
 impl PipeServer {
@@ -59,6 +64,7 @@ impl PipeServer {
             window: WINDOW_DEFAULT,
             stall_timeout: STALL_TIMEOUT,
             stop: CancellationToken::new(),
+            parent_death: CancellationToken::new(),
         }
     }
 
@@ -113,11 +119,18 @@ impl PipeServer {
             Ok(())
         };
 
+        // A worker that the parent has forked may keep the output open, and never read it.
+        let wait_until_abandoned = async {
+            self.parent_death.cancelled().await;
+            output.wait_for_stall(ORPHAN_STALL_TIMEOUT, || false).await;
+        };
+
         let result = tokio::select! {
             served = futures::future::try_join(read_lines, write_lines) => {
                 served.map(drop).map_err(PipeError::Io)
             }
             never = output.stop_without_reader(&self.stop) => match never {},
+            () = wait_until_abandoned => Ok(()),
             () = output.wait_for_stall(self.stall_timeout, has_connections) => {
                 Err(PipeError::Stalled(self.stall_timeout))
             }

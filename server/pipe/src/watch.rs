@@ -17,7 +17,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use crate::{
     inbox::TaskInbox,
     output::PipeOutput,
-    protocol::event::{NameField, PipeCaller, PipeEvent},
+    protocol::event::{FailureCause, NameField, PipeCaller, PipeEvent},
 };
 
 /// The watches that have a task, by request. The lock is held to use one entry.
@@ -53,20 +53,41 @@ pub(crate) struct PipeWatch {
 
 impl PipeWatch {
     pub(crate) async fn run(self) {
-        let request = self.request;
         let mut watch = None;
         while let Some(line) = self.queue.access(|queue| queue.lines.pop_front()) {
-            let answer = match self.set_users(&mut watch, line.users).await {
-                Ok(()) => PipeEvent::Done { request },
-                Err(error) => PipeEvent::failure(PipeCaller::Request(request), None, error.into()),
-            };
-            self.output.push(&answer);
+            let result = self.set_users(&mut watch, line.users).await.map_err(FailureCause::from);
+            self.answer(result.clone());
             drop(line.memory);
+            if let Err(cause) = result
+                && cause.needs_repeat()
+            {
+                self.fail_waiting_lines(&mut watch, &cause);
+            }
             if let Some(watch) = &mut watch {
                 self.report_until_next_line(watch).await;
             }
         }
-        self.all.lock().remove(&request);
+        self.all.lock().remove(&self.request);
+    }
+
+    fn answer(&self, result: Result<(), FailureCause>) {
+        let request = self.request;
+        self.output.push(&match result {
+            Ok(()) => PipeEvent::Done { request },
+            Err(cause) => PipeEvent::failure(PipeCaller::Request(request), None, cause),
+        });
+    }
+
+    /// While the store is away, each of these lines would wait for a whole deadline of its own.
+    fn fail_waiting_lines(&self, watch: &mut Option<PresenceWatch>, cause: &FailureCause) {
+        for line in self.queue.access(|queue| std::mem::take(&mut queue.lines)) {
+            if line.users.is_some() {
+                self.answer(Err(cause.clone()));
+            } else {
+                *watch = None;
+                self.answer(Ok(()));
+            }
+        }
     }
 
     async fn set_users(

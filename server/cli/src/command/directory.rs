@@ -66,10 +66,10 @@ impl DirectoryCommand {
         // 31, and under load some connections then wait for seconds.
         let runtime = Builder::new_current_thread().global_queue_interval(2).enable_all().build();
         let runtime = runtime.context("cannot start the async runtime")?;
-        let stop = follow_parent(&runtime).context("cannot handle signals")?;
+        let signals = follow_parent(&runtime).context("cannot handle signals")?;
         let result = match &self.data {
-            Some(dir) => self.serve_embedded(dir, &runtime, stop),
-            None => self.serve_cluster(&runtime, stop),
+            Some(dir) => self.serve_embedded(dir, &runtime, signals),
+            None => self.serve_cluster(&runtime, signals),
         };
         // A thread may be blocked in a write that the parent does not read.
         runtime.shutdown_background();
@@ -80,22 +80,18 @@ impl DirectoryCommand {
         &self,
         dir: &Path,
         runtime: &Runtime,
-        stop: CancellationToken,
+        signals: ParentSignals,
     ) -> Result<(), CommandError> {
         let store = AsyncStore::from(open_store(dir).context("cannot open the store")?);
-        let served = self.serve(store.directory(), runtime, stop);
+        let served = self.serve(store.directory(), runtime, signals);
         let closed = runtime.block_on(store.close()).context("cannot close the store");
         served.and(closed)
     }
 
-    fn serve_cluster(
-        &self,
-        runtime: &Runtime,
-        stop: CancellationToken,
-    ) -> Result<(), CommandError> {
+    fn serve_cluster(&self, runtime: &Runtime, signals: ParentSignals) -> Result<(), CommandError> {
         let connect = self.store.connect_with_timeout(ClientOptions::default().deadline);
-        match runtime.block_on(stop.run_until_cancelled(connect)) {
-            Some(client) => self.serve(client?.directory(), runtime, stop),
+        match runtime.block_on(signals.stop.run_until_cancelled(connect)) {
+            Some(client) => self.serve(client?.directory(), runtime, signals),
             None => Ok(()),
         }
     }
@@ -104,14 +100,15 @@ impl DirectoryCommand {
         &self,
         directory: Directory,
         runtime: &Runtime,
-        stop: CancellationToken,
+        signals: ParentSignals,
     ) -> Result<(), CommandError> {
         let input = std::io::stdin().as_fd().try_clone_to_owned().context("no standard input")?;
         let output =
             std::io::stdout().as_fd().try_clone_to_owned().context("no standard output")?;
         let mut server = PipeServer::new(directory, self.name.clone());
         server.window = self.window;
-        server.stop = stop;
+        server.stop = signals.stop;
+        server.parent_death = signals.death;
         server.serve(runtime, input, output).map_err(|error| match error {
             PipeError::Register(DirectoryError::InvalidGatewayName { .. }) => {
                 CommandError::usage(error)
@@ -152,36 +149,40 @@ fn start_logging() -> Result<(), CommandError> {
     telemetry::init(&variables.log).map(drop).context("cannot set up logging")
 }
 
-/// Returns a token that is cancelled at SIGTERM, and when the parent process has died.
-///
-/// Returns a token that is cancelled by a signal, or when the parent process dies.
-///
+struct ParentSignals {
+    /// Cancelled by a signal, and by the parent's death.
+    stop: CancellationToken,
+    death: CancellationToken,
+}
+
 /// A terminal sends SIGINT and SIGHUP to the gateway and to its child. The gateway may still need its
 /// child to shut down, so these signals count only if a person types the lines.
-fn follow_parent(runtime: &Runtime) -> io::Result<CancellationToken> {
+fn follow_parent(runtime: &Runtime) -> io::Result<ParentSignals> {
     let _entered = runtime.enter();
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut hangup = signal(SignalKind::hangup())?;
     let is_typed = io::stdin().is_terminal();
-    let parent = parent_id();
-    let stop = CancellationToken::new();
+    let death = CancellationToken::new();
+    tokio::spawn(report_death_of(parent_id(), death.clone()));
+    let stop = death.child_token();
     let trigger = stop.clone();
     tokio::spawn(async move {
         tokio::select! {
             _ = terminate.recv() => {}
             _ = interrupt.recv(), if is_typed => {}
             _ = hangup.recv(), if is_typed => {}
-            () = wait_for_death_of(parent) => tracing::info!("the parent process has ended"),
         }
         trigger.cancel();
     });
-    Ok(stop)
+    Ok(ParentSignals { stop, death })
 }
 
 /// The input does not end with the parent if a worker that the parent has forked keeps it open.
-async fn wait_for_death_of(parent: u32) {
+async fn report_death_of(parent: u32, death: CancellationToken) {
     while parent_id() == parent {
         tokio::time::sleep(PARENT_POLL_INTERVAL).await;
     }
+    tracing::info!("the parent process has ended");
+    death.cancel();
 }

@@ -230,7 +230,7 @@ fn serialize_as_string<S: Serializer>(value: &impl Display, to: S) -> Result<S::
 const UNAVAILABLE: &str = "unavailable";
 
 /// Why a call has failed or a connection has ended.
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub(crate) struct FailureCause {
     /// A fixed word for programs.
     code: &'static str,

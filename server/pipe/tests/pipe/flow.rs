@@ -137,3 +137,12 @@ fn a_parent_that_reads_nothing_loses_its_sessions() {
         }
     }
 }
+
+#[test]
+fn the_unread_lines_of_a_dead_parent_do_not_keep_the_store_open() {
+    let mut parent = TestParent::start();
+    parent.write_bytes("?\n".repeat(MANY_LINES as usize).as_bytes());
+    parent.expect(&json!({"type": "error"}));
+    parent.report_death();
+    parent.wait_for_exit().unwrap();
+}

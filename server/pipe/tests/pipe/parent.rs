@@ -12,6 +12,7 @@ use std::{
 use serde_json::{Value, json};
 use switchboard_engine::{AsyncStore, Options, Store, fs::sim::SimFiles, log::LogOptions};
 use switchboard_pipe::{PipeError, PipeServer};
+use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 #[derive(Clone, Copy)]
@@ -39,6 +40,8 @@ pub(crate) struct TestParent {
     pub(crate) store: AsyncStore,
     pub(crate) input: Option<File>,
     pub(crate) output: Option<BufReader<File>>,
+    /// The server's `stop` and `parent_death`.
+    signals: [CancellationToken; 2],
     child: Option<JoinHandle<Result<(), PipeError>>>,
 }
 
@@ -62,6 +65,7 @@ impl TestParent {
         rustix::io::ioctl_fionbio(&child_output, true).unwrap();
         let mut server = PipeServer::new(store.directory(), Some("edge".to_owned()));
         server.stall_timeout = stall_timeout;
+        let signals = [server.stop.clone(), server.parent_death.clone()];
         let child = thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             let result = server.serve(&runtime, child_input, child_output);
@@ -69,7 +73,14 @@ impl TestParent {
             result
         });
         let output = Some(BufReader::new(output.into()));
-        Self { files, store, input: Some(input.into()), output, child: Some(child) }
+        Self { files, store, input: Some(input.into()), output, signals, child: Some(child) }
+    }
+
+    /// Both channels stay open, as if a forked worker held them.
+    pub(crate) fn report_death(&self) {
+        for signal in &self.signals {
+            signal.cancel();
+        }
     }
 
     pub(crate) fn write_bytes(&mut self, bytes: &[u8]) {

@@ -11,6 +11,8 @@ use tokio::{
     time::timeout,
 };
 
+use crate::support::{command, single_store_args, start_ready, store_flag};
+
 const BINARY: &str = env!("CARGO_BIN_EXE_switchboard");
 
 pub(crate) struct DirectoryChild {
@@ -97,6 +99,26 @@ async fn a_killed_parent_leaves_no_child_even_if_another_process_keeps_the_pipe_
     parent.expect("ended").await;
     assert_eq!(parent.read().await, None);
     DirectoryChild::start(&data_flags(dir.path())).await;
+}
+
+#[tokio::test]
+async fn the_lines_of_a_watch_fail_together_while_the_store_is_away() {
+    const LINES: usize = 100;
+    let dir = tempfile::tempdir().unwrap();
+    let node = start_ready(command(single_store_args(dir.path())));
+    let mut child = DirectoryChild::start(&[&store_flag(&node)]).await;
+    drop(node);
+    let watch = json!({"type": "watch", "request": 1, "users": ["bob"]});
+    let unwatch = json!({"type": "unwatch", "request": 1});
+    let lines = format!("{}{unwatch}\n", format!("{watch}\n").repeat(LINES));
+    child.input.write_all(lines.as_bytes()).await.unwrap();
+    let read_answers = async {
+        for _ in 0..LINES {
+            child.expect("failed").await;
+        }
+        child.expect("done").await;
+    };
+    timeout(TIMEOUT, read_answers).await.unwrap();
 }
 
 #[tokio::test]
