@@ -155,6 +155,12 @@ pub fn format_too_old(call: &str, feature: FormatFeature) -> Status {
     status(Code::FailedPrecondition, "FORMAT_TOO_OLD", message, None)
 }
 
+pub(crate) fn format_not_raised() -> Status {
+    let message = "the new cluster does not have its storage format yet: try again. If this lasts, \
+                   run `switchboard cluster upgrade`";
+    status(Code::Unavailable, "NOT_YET", message.to_owned(), Some(RETRY_AFTER))
+}
+
 /// The leader of a shard runs a release that lacks `call`.
 pub(crate) fn leader_too_old(call: &str) -> Status {
     let message =

@@ -10,8 +10,9 @@ use std::{
 
 use switchboard_api::v1::ClusterSummary;
 use switchboard_engine::{
-    CellId, CellPhase, Clock, Command, CommandStatus, FormatFeature, GroupId, KeyRouting,
-    MetaState, Reply, Shard, ShardRange, ShardSplit, ValueKey, log::SpaceLevel,
+    CellId, CellPhase, Clock, Command, CommandStatus, FORMAT_OLDEST, FormatFeature, GroupId,
+    KeyRouting, META_GROUP, MetaState, Reply, Shard, ShardRange, ShardSplit, ValueKey,
+    log::SpaceLevel,
 };
 use switchboard_raft::{Consistency, Group, Node, NodeId, Transport as _, shard_of};
 use tonic::Status;
@@ -28,12 +29,15 @@ pub struct Replicas {
     peers: Arc<PeerNodes>,
     raft: Node,
     activity: Arc<ActivityHistory>,
+    /// True if this process has started without a cluster, and may so meet its founding.
+    has_begun_empty: bool,
 }
 
 impl Replicas {
     pub(crate) fn new(peers: &Arc<PeerNodes>, raft: Node) -> Arc<Self> {
         let replicas = Arc::new(Self {
             peers: peers.clone(),
+            has_begun_empty: raft.log().group_state(META_GROUP).last.is_none(),
             raft,
             activity: Arc::new(ActivityHistory::new(Instant::now())),
         });
@@ -294,10 +298,16 @@ impl Replicas {
 
     /// Refuses `call` until the active format has the feature.
     pub fn require(&self, feature: FormatFeature, call: &str) -> Result<(), Status> {
-        if self.supports(feature) {
+        let format = self.active_format();
+        if feature.is_in(format) {
             return Ok(());
         }
         self.check_initialized()?;
+        // A founding begins in the oldest format, and ends by raising it.
+        let may_rise = self.has_begun_empty && feature.is_in(self.raft.formats().newest);
+        if format <= FORMAT_OLDEST && may_rise {
+            return Err(errors::format_not_raised());
+        }
         Err(errors::format_too_old(call, feature))
     }
 

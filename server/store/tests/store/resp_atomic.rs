@@ -198,6 +198,7 @@ async fn a_transaction_that_meets_the_founding_of_a_cluster_runs_whole_or_not_at
                 if !reply.starts_with('-') {
                     break assert!(!reply.contains('-'), "{reply}");
                 }
+                assert!(!reply.contains("needs storage format"), "{reply}");
             }
         }));
     }
