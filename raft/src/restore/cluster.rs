@@ -8,7 +8,7 @@
 //! The meta group gets its nodes and its placement by the commands that found a cluster. These exist in
 //! every format, so the format stays that of the backup.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -138,8 +138,13 @@ fn create_directories(
     layout: &ClusterLayout,
 ) -> Result<BTreeMap<NodeId, NodeDirectory>, RestoreError> {
     let mut needs = Vec::new();
+    let mut real_paths = BTreeSet::new();
     for node in &layout.nodes {
         check_empty(&node.data_dir)?;
+        if node.data_dir.canonicalize().is_ok_and(|path| !real_paths.insert(path)) {
+            let source = io::Error::other("another node has the same directory");
+            return Err(RestoreError::in_directory(&node.data_dir, source));
+        }
         needs.push((node.data_dir.as_path(), layout.estimate_disk_bytes(node.node_id, contents)));
     }
     check_space(&needs)?;

@@ -103,6 +103,10 @@ pub fn check_empty(dir: &Path) -> Result<(), RestoreError> {
         Err(source) if source.kind() != io::ErrorKind::NotFound => {
             Err(RestoreError::in_directory(dir, source))
         }
+        Err(_) if dir.is_symlink() => {
+            let source = io::Error::other("the target of this link does not exist");
+            Err(RestoreError::in_directory(dir, source))
+        }
         _ => Ok(()),
     }
 }

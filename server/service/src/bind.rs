@@ -108,9 +108,11 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 /// Whether `address` has the form `host:port`, without other parts of a URL.
 #[must_use]
 pub fn is_host_port(address: &str) -> bool {
-    address.rsplit_once(':').is_some_and(|(host, port)| {
-        !host.is_empty() && !host.contains(['/', '@', '?', '#']) && port.parse::<u16>().is_ok()
-    })
+    let Some((host, port)) = address.rsplit_once(':') else { return false };
+    // Such a host is a list whose addresses are not separated by commas.
+    let is_list = host.trim().contains([' ', '\t', '\n', ';', '=']);
+    let is_url = host.contains(['/', '@', '?', '#']);
+    !host.is_empty() && !is_list && !is_url && port.parse::<u16>().is_ok()
 }
 
 #[cfg(test)]

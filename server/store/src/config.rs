@@ -247,6 +247,9 @@ impl LimitsConfig {
 pub fn parse_peer(text: &str) -> Result<v1::NodeInfo, String> {
     let invalid = || "must have the form ID=HOST:PORT, with an ID of at least 1".to_owned();
     let (id, address) = text.split_once('=').ok_or_else(invalid)?;
+    if address.contains('=') {
+        return Err("must have commas between its nodes".to_owned());
+    }
     let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
     let node_id: u64 = id.parse().map_err(|_| invalid())?;
     if node_id == 0 || host.is_empty() || port.parse::<u16>().is_err() {

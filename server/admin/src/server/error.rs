@@ -62,6 +62,18 @@ pub enum StoreStartError {
         /// The data directory.
         data: PathBuf,
     },
+    /// The data directory is unused, and a folder in it has the data of this node.
+    #[error(
+        "the data of this node is in {}, one level too deep: move its contents up into {}, or \
+         correct the setting `data`",
+        .nested.display(), .data.display()
+    )]
+    NestedData {
+        /// The data directory.
+        data: PathBuf,
+        /// The folder with the data.
+        nested: PathBuf,
+    },
     /// A server cannot be set up.
     #[error("the store cannot serve: {reason}")]
     Serve {
@@ -82,6 +94,7 @@ impl StoreStartError {
         matches!(self, Self::Credentials(error) if error.is_configuration_error())
             || matches!(self, Self::RespCertificate(error) if is_wrong_content(error))
             || matches!(self, Self::RespPasswords { .. } | Self::SecondCluster { .. })
+            || matches!(self, Self::NestedData { .. })
     }
 
     /// Whether another process uses the data directory.

@@ -7,11 +7,11 @@
 //! stops, and a file keeps it from starting with `single` again. A restored node does not stop for
 //! members: it is out of service while a majority calls, and its alarm names both clusters.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use switchboard_engine::{META_GROUP, fs::write_atomic};
 use switchboard_node::{AddressClaim, PeerNodes, StoreNode, set_rules};
-use switchboard_raft::{BootstrapError, Node};
+use switchboard_raft::{BootstrapError, Node, NodeOptions};
 use switchboard_service::event_loops;
 use tokio::time::{Instant, sleep};
 
@@ -29,7 +29,6 @@ const CLAIMED_FILE: &str = "claimed";
 /// The flag is true if a cluster of `single` was created.
 pub(super) async fn open_node(
     config: &ServerOptions,
-
     peers: &Arc<PeerNodes>,
     address: SocketAddr,
     defers_founding: bool,
@@ -42,6 +41,7 @@ pub(super) async fn open_node(
     options.writes_on_runtimes = event_loops::are_started();
     options.transport = peers.clone();
 
+    check_not_nested(&options)?;
     let node = Node::open(options).await?;
     if let Err(error) = check_disk(&node, config.single) {
         node.shutdown().await;
@@ -59,6 +59,19 @@ pub(super) async fn open_node(
             Err(error)
         }
     }
+}
+
+/// `mv` puts a restored directory *into* a directory that exists. The node would then found an empty
+/// cluster beside its data.
+fn check_not_nested(options: &NodeOptions) -> Result<(), StoreStartError> {
+    let has_log = |dir: &Path| {
+        options.files.list(dir).is_ok_and(|names| names.iter().any(|name| name == "disk-id"))
+    };
+    let nested = options.data_dir.join(format!("node-{}", options.node_id));
+    if has_log(&nested) && !has_log(&options.data_dir) {
+        return Err(StoreStartError::NestedData { data: options.data_dir.clone(), nested });
+    }
+    Ok(())
 }
 
 pub(super) fn is_new(node: &Node) -> bool {

@@ -279,7 +279,9 @@ fn secrets_are_not_printed() {
 #[test]
 fn an_address_has_no_other_parts_of_a_url() {
     assert!(is_host_port("store:7400") && is_host_port("[::1]:7400"));
-    for address in ["https://store:7400", "user@store:7400", "store:7400/path", "store/a:7400"] {
+    for address in
+        ["https://store:7400", "user@store:7400", "store:7400/path", "store/a:7400", "a:1 b:2"]
+    {
         assert!(!is_host_port(address), "{address}");
     }
 }

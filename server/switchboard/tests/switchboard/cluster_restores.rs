@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::net::SocketAddr;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
@@ -135,6 +136,18 @@ fn a_node_does_not_start_on_the_directory_of_another_one() {
 }
 
 #[test]
+fn a_node_founds_no_empty_cluster_above_its_restored_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = make_backup(dir.path(), 1);
+    let restored = RestoredDirectories::create(&file, dir.path().join("out"), 1, "");
+    let before = read_files(&restored.out);
+    let mut above = spawn(node_command(1, &restored.out, restored.addresses[0]));
+    above.wait_for_message("one level too deep");
+    assert!(!above.wait().unwrap().success());
+    assert!(read_files(&restored.out) == before);
+}
+
+#[test]
 fn a_restore_with_bad_input_names_the_cause_and_changes_no_file() {
     let dir = tempfile::tempdir().unwrap();
     let file = make_backup(dir.path(), 1);
@@ -147,12 +160,19 @@ fn a_restore_with_bad_input_names_the_cause_and_changes_no_file() {
     let out = dir.path().join("out");
     fs::create_dir_all(out.join("node-9")).unwrap();
     fs::write(out.join("node-9/notes"), "mine").unwrap();
+    fs::create_dir(out.join("node-8")).unwrap();
+    symlink("node-8", out.join("node-7")).unwrap();
+    symlink("missing", out.join("node-6")).unwrap();
+    let stream = PathBuf::from("/dev/null");
     let before = read_files(&out);
 
     let long_zone = format!("--peers 1=a:1 --zone 1={}", "z".repeat(65));
     for (file, flags, code, cause) in [
         (&file, "--peers 1=a:1,1=b:1", 2, "two nodes have the id 1"),
         (&file, "--peers 1=a:1,2=a:1", 2, "two nodes have the address a:1"),
+        (&file, "--peers 1=a:1,2=A:01", 2, "two nodes have the address A:01"),
+        (&file, "--peers 1=a:1;2=b:1", 2, "must have commas between its nodes"),
+        (&file, "--peers 1=a:00", 2, "invalid address `a:00`"),
         (&file, "--peers 1=0.0.0.0:7400", 2, "invalid address `0.0.0.0:7400`"),
         (&file, "--peers 4294967296=a:1", 2, "is too high"),
         (&file, "--peers 1=a:1 --zone 2=b", 2, "node 2 has a zone, but is not among the peers"),
@@ -161,6 +181,9 @@ fn a_restore_with_bad_input_names_the_cause_and_changes_no_file() {
         (&file, "--peers 1=a:1 --data x", 2, "cannot be used with"),
         (&file, "", 2, "--peers"),
         (&file, "--peers 1=a:1,9=b:1", 1, "node-9 is not empty"),
+        (&file, "--peers 1=a:1,7=b:1,8=c:1", 1, "another node has the same directory"),
+        (&file, "--peers 1=a:1,6=b:1", 1, "the target of this link does not exist"),
+        (&stream, "--peers 1=a:1", 1, "is not a regular file"),
         (&cut, "--peers 1=a:1", 1, "byte"),
         (&embedded, "--peers 1=a:1", 1, "that of an embedded store"),
     ] {

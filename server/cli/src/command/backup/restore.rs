@@ -22,8 +22,8 @@ use super::{count_messages, describe_groups, new_progress_bar, open_backup};
 /// A backup may seem this much newer than the restore without a warning.
 const CLOCK_SKEW_MS_MAX: u64 = 5_000;
 
-const CLUSTER_ADVICE: &str = "The copy of a cell serves nobody yet. Unless this is a trial, end \
-                              with `switchboard backup claim-files`";
+const CLUSTER_ADVICE: &str = "If the backup is of a cell, its copy serves nobody yet. Unless this \
+                              is a trial, end with `switchboard backup claim-files`";
 
 /// Create the data directories of a new cluster from a backup
 ///
@@ -99,7 +99,14 @@ fn parse_zone(text: &str) -> Result<(u64, String), String> {
 impl BackupRestoreArgs {
     pub(super) fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         // The library does not know this path, and would name the data directory instead.
-        File::open(&self.file).context(format_args!("cannot open {}", self.file.display()))?;
+        let name = self.file.display();
+        let metadata = self.file.metadata().context(format_args!("cannot open {name}"))?;
+        if !metadata.is_file() && !metadata.is_dir() {
+            return Err(CommandError::new(format!("{name} is not a regular file")).with_help(
+                "a restore reads the backup several times, so save it as a file first",
+            ));
+        }
+        File::open(&self.file).context(format_args!("cannot open {name}"))?;
         match (&self.data, &self.out) {
             (Some(data), _) => self.restore_onto_node(data, output),
             (None, Some(out)) => self.restore_cluster(out, output),
