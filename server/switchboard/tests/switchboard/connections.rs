@@ -76,7 +76,8 @@ fn probes_and_the_console_are_answered_beside_leaked_http_connections() {
     });
 }
 
-#[tokio::test(flavor = "multi_thread")]
+/// On several threads, hyper can drop a call whose answer has already come, if GOAWAY follows it.
+#[tokio::test]
 async fn leaked_grpc_channels_are_refused_and_cut_off_no_other_client() {
     let dir = tempfile::tempdir().unwrap();
     let node = start_small_node(dir.path());
