@@ -52,6 +52,12 @@ impl LocalCluster {
         let members: Vec<NodeInfo> = self.nodes[..count].iter().map(Node::node_info).collect();
         self.nodes[0].bootstrap_cluster([9; 16], 2, &members).await.expect("created");
         self.nodes[0].add_cluster_members().await.expect("all nodes respond");
+        // So far only a majority has the membership. A node that is cut off without it is no voter.
+        for node in &self.nodes[..count] {
+            let knows_voters =
+                |id| node.group(id).is_some_and(|it| it.status().voters.len() == count);
+            wait_until("each node knows the voters", || (0..=2).all(knows_voters)).await;
+        }
         self
     }
 
