@@ -45,6 +45,9 @@ impl Members {
         founders: Vec<v1::NodeInfo>,
         founding_shards: u32,
     ) -> Arc<Self> {
+        if !founders.is_empty() {
+            replicas.expect_founding();
+        }
         Arc::new(Self {
             replicas: replicas.clone(),
             peers: peers.clone(),

@@ -4,7 +4,10 @@ pub(crate) mod activity;
 pub(crate) mod proposals;
 
 use std::{
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
@@ -29,15 +32,14 @@ pub struct Replicas {
     peers: Arc<PeerNodes>,
     raft: Node,
     activity: Arc<ActivityHistory>,
-    /// True if this process has started without a cluster, and may so meet its founding.
-    has_begun_empty: bool,
+    expects_founding: AtomicBool,
 }
 
 impl Replicas {
     pub(crate) fn new(peers: &Arc<PeerNodes>, raft: Node) -> Arc<Self> {
         let replicas = Arc::new(Self {
             peers: peers.clone(),
-            has_begun_empty: raft.log().group_state(META_GROUP).last.is_none(),
+            expects_founding: AtomicBool::new(false),
             raft,
             activity: Arc::new(ActivityHistory::new(Instant::now())),
         });
@@ -45,6 +47,12 @@ impl Replicas {
         let weak = Arc::downgrade(&replicas);
         peers.own_cluster.set(Box::new(move || weak.upgrade()?.describe_own_cluster()));
         replicas
+    }
+
+    /// Notes that this node may found a cluster by itself, while its clients already call.
+    pub fn expect_founding(&self) {
+        let is_new = self.raft.log().group_state(META_GROUP).last.is_none();
+        self.expects_founding.store(is_new, Relaxed);
     }
 
     /// Whether the cluster began with a backup or an embedded store.
@@ -304,8 +312,7 @@ impl Replicas {
         }
         self.check_initialized()?;
         // A founding begins in the oldest format, and ends by raising it.
-        let may_rise = self.has_begun_empty && feature.is_in(self.raft.formats().newest);
-        if format <= FORMAT_OLDEST && may_rise {
+        if format <= FORMAT_OLDEST && self.expects_founding.load(Relaxed) {
             return Err(errors::format_not_raised());
         }
         Err(errors::format_too_old(call, feature))

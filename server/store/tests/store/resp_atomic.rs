@@ -3,7 +3,7 @@
 use futures::future::join_all;
 
 use switchboard_engine::{FORMAT_OLDEST, Formats};
-use switchboard_harness::RespClient;
+use switchboard_harness::{RespClient, free_addresses};
 
 use crate::{cluster::TestStores, harness::start, resp_steps::start_with};
 
@@ -187,6 +187,36 @@ async fn a_transaction_is_refused_as_a_whole_in_the_format_in_which_a_cluster_is
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_clients_of_peers_that_found_a_cluster_are_told_to_try_again() {
+    let addresses = free_addresses(3).unwrap();
+    let peers = Vec::from_iter(addresses.iter().zip(1..).map(|(at, id)| format!("{id}={at}")));
+    let mut nodes = Vec::new();
+    for (listen, node_id) in addresses.into_iter().zip(1..) {
+        let node = start_with(|config| {
+            config.single = false;
+            config.node_id = node_id;
+            config.listen = listen;
+            config.peers.clone_from(&peers);
+        });
+        nodes.push(node.await);
+    }
+    let write_until_served = async |store| {
+        let mut client = RespClient::connect(store).await;
+        loop {
+            let reply = client.pipeline(["SET greeting hello".to_owned()]).await.pop().unwrap();
+            if reply == "OK" {
+                return;
+            }
+            assert!(reply.starts_with('-') && !reply.contains("needs storage format"), "{reply}");
+        }
+    };
+    join_all(nodes.iter().map(|(_, store)| write_until_served(store))).await;
+    for (_dir, store) in nodes {
+        store.server.shutdown().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_transaction_that_meets_the_founding_of_a_cluster_runs_whole_or_not_at_all() {
     let nodes = TestStores::start_unjoined().await;
     let mut clients = Vec::new();
@@ -198,7 +228,6 @@ async fn a_transaction_that_meets_the_founding_of_a_cluster_runs_whole_or_not_at
                 if !reply.starts_with('-') {
                     break assert!(!reply.contains('-'), "{reply}");
                 }
-                assert!(!reply.contains("needs storage format"), "{reply}");
             }
         }));
     }
