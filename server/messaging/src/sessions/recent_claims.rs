@@ -25,6 +25,8 @@ const CLAIMS_REMEMBERED_FOR: Duration = switchboard_node::limits::HOLD_MAX.satur
 const CLAIM_MARKS_MAX: usize = 1 << 18;
 /// For how long a leader expects the first attempt of a claim that it has answered at a repeat.
 const LOST_ATTEMPT_AGE_MAX: Duration = Duration::from_secs(600);
+/// For how long after one lost attempt a leader expects further ones.
+const LOST_ATTEMPTS_SPREAD_MAX: Duration = Duration::from_secs(5);
 /// For how long the repeat of a claim waits for the commit of the first attempt.
 const CLAIM_PENDING_MAX: Duration = Duration::from_secs(5);
 
@@ -191,12 +193,15 @@ impl RecentClaims {
         self.lost_attempts.push(claim.connection, mark);
     }
 
-    /// True only once, in case a gateway uses the id of a connection again.
+    /// Several attempts may have been lost, and they arrive together. After them, a gateway can use
+    /// the id of the connection again.
     fn take_lost_attempt(&mut self, connection: Fingerprint) -> bool {
-        let Some(mark) = self.lost_attempts.find(connection) else { return false };
-        let is_expected = mark.phase == ClaimPhase::Expected;
-        mark.phase = ClaimPhase::Refused;
-        is_expected
+        let Some(mark) = self.lost_attempts.find(connection).copied() else { return false };
+        if mark.phase == ClaimPhase::Expected {
+            self.lost_attempts.push(connection, self.new_mark(connection, ClaimPhase::Refused));
+            return true;
+        }
+        mark.marked_at_ms >= self.time_ago_ms(LOST_ATTEMPTS_SPREAD_MAX)
     }
 
     /// True if a claim that was made after `at_ms` has got a session, or is about to get one.
@@ -352,12 +357,16 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_attempt_is_refused_once() {
+    fn all_lost_attempts_are_refused_and_their_id_is_free_afterwards() {
         let mut recent = RecentClaims::new();
         let claim = identify(&recent, 1);
         recent.expect_lost_attempt(claim);
-        recent.advance_to(recent.started_at + LOST_ATTEMPT_AGE_MAX / 2);
+        let arrived_at = recent.started_at + LOST_ATTEMPT_AGE_MAX / 2;
+        recent.advance_to(arrived_at);
         assert_eq!(recent.decide(claim, None, 0, false), Overtaken);
+        recent.advance_to(arrived_at + LOST_ATTEMPTS_SPREAD_MAX);
+        assert_eq!(recent.decide(claim, None, 0, false), Overtaken);
+        recent.advance_to(arrived_at + 2 * LOST_ATTEMPTS_SPREAD_MAX);
         assert_eq!(recent.decide(claim, None, 0, false), Propose);
     }
 
