@@ -44,8 +44,8 @@ impl MapDraft<'_> {
         true
     }
 
-    /// Takes over each owner of which `theirs` has a later version. The maps may differ in their number
-    /// of shards.
+    /// Copies the owner of a shard from the other cell's map, if that map has a later version for the
+    /// shard. The two maps may have different numbers of shards.
     pub(super) fn merge_owners(&mut self, theirs: &CellMap) {
         let own_count = self.map.shards.len();
         let their_count = theirs.shards.len();

@@ -137,7 +137,7 @@ fn check_addresses(peers: &[v1::NodeInfo]) -> Result<BTreeMap<NodeId, String>, I
         if !can_be_called(&address) {
             return Err(InvalidPeers::Address { address });
         }
-        if !taken.insert(split_address(&address)) {
+        if !taken.insert(normalize_address(&address)) {
             return Err(InvalidPeers::SameAddress { address });
         }
         if addresses.insert(node_id, address).is_some() {
@@ -152,11 +152,11 @@ fn can_be_called(address: &str) -> bool {
     is_host_port(address)
         && address.len() <= ADDRESS_BYTES_MAX
         && !is_wildcard
-        && split_address(address).1 != 0
+        && normalize_address(address).1 != 0
 }
 
-/// Returns the host and the port, which are equal for all spellings of an address.
-fn split_address(address: &str) -> (String, u16) {
+/// Returns the host in lower case, and the port as a number. An invalid port gives 0.
+fn normalize_address(address: &str) -> (String, u16) {
     let (host, port) = address.rsplit_once(':').unwrap_or_default();
     (host.to_ascii_lowercase(), port.parse().unwrap_or(0))
 }

@@ -50,7 +50,8 @@ pub struct PipeServer {
     pub stall_timeout: Duration,
     /// Cancelling this token has the same effect as the end of the input.
     pub stop: CancellationToken,
-    /// Cancel it together with `stop` if the parent has died. Unread lines then hardly delay the end.
+    /// Cancel this token and `stop` when the parent process has died. The server then waits only half a
+    /// second for its output to be read, instead of `stall_timeout`.
     pub parent_death: CancellationToken,
 }
 

@@ -130,7 +130,7 @@ fn appends_beyond_the_queue_limit_are_refused() {
 fn a_node_waits_for_space_if_even_a_prepared_segment_needs_some() {
     let disk = SimFiles::new(1);
     let log = open_with(&disk, options()).unwrap();
-    // The header of a second segment is among the failed writes.
+    // Enough entries to begin a second segment, so that the write of a segment's header fails too.
     let entry_count = SEGMENT_BYTES / 4_096 + 1;
     for index in 0..entry_count {
         disk.lack_space_once();

@@ -66,10 +66,10 @@ impl DirectoryCommand {
         // 31, and under load some connections then wait for seconds.
         let runtime = Builder::new_current_thread().global_queue_interval(2).enable_all().build();
         let runtime = runtime.context("cannot start the async runtime")?;
-        let signals = follow_parent(&runtime).context("cannot handle signals")?;
+        let tokens = listen_for_stop(&runtime).context("cannot handle signals")?;
         let result = match &self.data {
-            Some(dir) => self.serve_embedded(dir, &runtime, signals),
-            None => self.serve_cluster(&runtime, signals),
+            Some(dir) => self.serve_embedded(dir, &runtime, tokens),
+            None => self.serve_cluster(&runtime, tokens),
         };
         // A thread may be blocked in a write that the parent does not read.
         runtime.shutdown_background();
@@ -80,18 +80,18 @@ impl DirectoryCommand {
         &self,
         dir: &Path,
         runtime: &Runtime,
-        signals: ParentSignals,
+        tokens: StopTokens,
     ) -> Result<(), CommandError> {
         let store = AsyncStore::from(open_store(dir).context("cannot open the store")?);
-        let served = self.serve(store.directory(), runtime, signals);
+        let served = self.serve(store.directory(), runtime, tokens);
         let closed = runtime.block_on(store.close()).context("cannot close the store");
         served.and(closed)
     }
 
-    fn serve_cluster(&self, runtime: &Runtime, signals: ParentSignals) -> Result<(), CommandError> {
+    fn serve_cluster(&self, runtime: &Runtime, tokens: StopTokens) -> Result<(), CommandError> {
         let connect = self.store.connect_with_timeout(ClientOptions::default().deadline);
-        match runtime.block_on(signals.stop.run_until_cancelled(connect)) {
-            Some(client) => self.serve(client?.directory(), runtime, signals),
+        match runtime.block_on(tokens.stop.run_until_cancelled(connect)) {
+            Some(client) => self.serve(client?.directory(), runtime, tokens),
             None => Ok(()),
         }
     }
@@ -100,15 +100,15 @@ impl DirectoryCommand {
         &self,
         directory: Directory,
         runtime: &Runtime,
-        signals: ParentSignals,
+        tokens: StopTokens,
     ) -> Result<(), CommandError> {
         let input = std::io::stdin().as_fd().try_clone_to_owned().context("no standard input")?;
         let output =
             std::io::stdout().as_fd().try_clone_to_owned().context("no standard output")?;
         let mut server = PipeServer::new(directory, self.name.clone());
         server.window = self.window;
-        server.stop = signals.stop;
-        server.parent_death = signals.death;
+        server.stop = tokens.stop;
+        server.parent_death = tokens.parent_death;
         server.serve(runtime, input, output).map_err(|error| match error {
             PipeError::Register(DirectoryError::InvalidGatewayName { .. }) => {
                 CommandError::usage(error)
@@ -149,23 +149,23 @@ fn start_logging() -> Result<(), CommandError> {
     telemetry::init(&variables.log).map(drop).context("cannot set up logging")
 }
 
-struct ParentSignals {
-    /// Cancelled by a signal, and by the parent's death.
+struct StopTokens {
+    /// Cancelled by a signal, and together with `parent_death`.
     stop: CancellationToken,
-    death: CancellationToken,
+    parent_death: CancellationToken,
 }
 
 /// A terminal sends SIGINT and SIGHUP to the gateway and to its child. The gateway may still need its
 /// child to shut down, so these signals count only if a person types the lines.
-fn follow_parent(runtime: &Runtime) -> io::Result<ParentSignals> {
+fn listen_for_stop(runtime: &Runtime) -> io::Result<StopTokens> {
     let _entered = runtime.enter();
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut hangup = signal(SignalKind::hangup())?;
     let is_typed = io::stdin().is_terminal();
-    let death = CancellationToken::new();
-    tokio::spawn(report_death_of(parent_id(), death.clone()));
-    let stop = death.child_token();
+    let parent_death = CancellationToken::new();
+    tokio::spawn(cancel_at_death_of(parent_id(), parent_death.clone()));
+    let stop = parent_death.child_token();
     let trigger = stop.clone();
     tokio::spawn(async move {
         tokio::select! {
@@ -175,11 +175,11 @@ fn follow_parent(runtime: &Runtime) -> io::Result<ParentSignals> {
         }
         trigger.cancel();
     });
-    Ok(ParentSignals { stop, death })
+    Ok(StopTokens { stop, parent_death })
 }
 
 /// The input does not end with the parent if a worker that the parent has forked keeps it open.
-async fn report_death_of(parent: u32, death: CancellationToken) {
+async fn cancel_at_death_of(parent: u32, death: CancellationToken) {
     while parent_id() == parent {
         tokio::time::sleep(PARENT_POLL_INTERVAL).await;
     }

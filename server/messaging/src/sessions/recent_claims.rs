@@ -146,7 +146,7 @@ impl RecentClaims {
             if own.is_some_and(|mark| self.is_pending(&mark)) {
                 return ClaimDecision::Pending;
             }
-            if self.take_lost_attempt(claim.connection) {
+            if self.recognize_lost_attempt(claim.connection) {
                 return ClaimDecision::Overtaken;
             }
         }
@@ -193,9 +193,9 @@ impl RecentClaims {
         self.lost_attempts.push(claim.connection, mark);
     }
 
-    /// Several attempts may have been lost, and they arrive together. After them, a gateway can use
-    /// the id of the connection again.
-    fn take_lost_attempt(&mut self, connection: Fingerprint) -> bool {
+    /// True for the first lost attempt of a claim, and for further ones that follow it closely. Later
+    /// claims pass, in case a gateway uses the id of the connection again.
+    fn recognize_lost_attempt(&mut self, connection: Fingerprint) -> bool {
         let Some(mark) = self.lost_attempts.find(connection).copied() else { return false };
         if mark.phase == ClaimPhase::Expected {
             self.lost_attempts.push(connection, self.new_mark(connection, ClaimPhase::Refused));

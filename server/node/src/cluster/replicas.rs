@@ -32,6 +32,7 @@ pub struct Replicas {
     peers: Arc<PeerNodes>,
     raft: Node,
     activity: Arc<ActivityHistory>,
+    /// True if this node has started with `peers` and without data.
     expects_founding: AtomicBool,
 }
 

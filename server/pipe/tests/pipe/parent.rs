@@ -40,7 +40,7 @@ pub(crate) struct TestParent {
     pub(crate) store: AsyncStore,
     pub(crate) input: Option<File>,
     pub(crate) output: Option<BufReader<File>>,
-    /// The server's `stop` and `parent_death`.
+    /// The tokens `stop` and `parent_death` of the `PipeServer`.
     signals: [CancellationToken; 2],
     child: Option<JoinHandle<Result<(), PipeError>>>,
 }
@@ -76,7 +76,8 @@ impl TestParent {
         Self { files, store, input: Some(input.into()), output, signals, child: Some(child) }
     }
 
-    /// Both channels stay open, as if a forked worker held them.
+    /// Tells the server that its parent has died. Its input and output stay open, as if a worker that
+    /// the parent has forked still held them.
     pub(crate) fn report_death(&self) {
         for signal in &self.signals {
             signal.cancel();

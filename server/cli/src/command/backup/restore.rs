@@ -1,5 +1,6 @@
 //! `backup restore FILE --data DIR`, and `backup restore FILE --peers … --out DIR`
 
+use std::os::unix::fs::FileTypeExt as _;
 use std::{
     fs::File,
     io::{self, Read},
@@ -101,7 +102,8 @@ impl BackupRestoreArgs {
         // The library does not know this path, and would name the data directory instead.
         let name = self.file.display();
         let metadata = self.file.metadata().context(format_args!("cannot open {name}"))?;
-        if !metadata.is_file() && !metadata.is_dir() {
+        let kind = metadata.file_type();
+        if kind.is_fifo() || kind.is_socket() || kind.is_char_device() {
             return Err(CommandError::new(format!("{name} is not a regular file")).with_help(
                 "a restore reads the backup several times, so save it as a file first",
             ));
