@@ -60,6 +60,8 @@ class Gateway:
         self.channel = connect(grpc.aio)
         self.connections: dict[int, Connection] = {}
         self.ids = itertools.count(1)
+        # The event loop would not keep these tasks alive.
+        self.releases: set[asyncio.Task[Any]] = set()
 
     def method(self, service: str, name: str) -> tuple[Any, Any]:
         rpc = self.services[service].methods_by_name[name]
@@ -126,7 +128,16 @@ class Gateway:
                             each.has_mail.set()
                     elif connection := self.connections.get(event.session.connection_id):
                         connection.handle_event(event)
+                    elif enum_name(event, "kind") == "MESSAGE":
+                        self.release_stale(event.session)
             await asyncio.sleep(0.1)
+
+    def release_stale(self, session: Any) -> None:
+        """A slow attempt of a claim can arrive after its connection has ended."""
+        item = {"device": session.device, "epoch": session.epoch}
+        release = asyncio.create_task(self.write("Session", "Release", item))
+        self.releases.add(release)
+        release.add_done_callback(self.releases.discard)
 
 
 class Connection:

@@ -7,9 +7,18 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 import uuid
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
+
+import grpc
+from google.protobuf.descriptor_pool import DescriptorPool
+from google.protobuf.message_factory import GetMessageClass
+from grpc_reflection.v1alpha.proto_reflection_descriptor_database import (
+    ProtoReflectionDescriptorDatabase,
+)
 
 BINARY, WORK = sys.argv[1:]
 STORE = os.environ["SWITCHBOARD_STORE"]
@@ -22,6 +31,23 @@ def run(*arguments: str) -> str:
 
 def mint(user: str) -> str:
     return run("token", "mint", "--user", user, "--key", f"{WORK}/secret")
+
+
+def call_sessions(method: str, **fields: Any) -> Any:
+    """Returns the first result of a call of the SessionService."""
+    files = [Path(os.environ[f"SWITCHBOARD_CLUSTER_{it}"]) for it in ("CA", "KEY", "CERT")]
+    credentials = grpc.ssl_channel_credentials(*map(Path.read_bytes, files))
+    with grpc.secure_channel(STORE, credentials) as channel:
+        types = DescriptorPool(ProtoReflectionDescriptorDatabase(channel))
+        rpc = types.FindMethodByName(f"switchboard.v1.SessionService.{method}")
+        request = GetMessageClass(rpc.input_type)(**fields)
+        send = channel.unary_unary(f"/switchboard.v1.SessionService/{method}")
+        response = send(request.SerializeToString(), timeout=TIMEOUT_S)
+        return GetMessageClass(rpc.output_type).FromString(response).results[0]
+
+
+def locate(user: bytes) -> Any:
+    return call_sessions("Locate", users=[user], read="LEASE").sessions
 
 
 class StoreLink:
@@ -148,6 +174,18 @@ grace = Device(mint("grace"))
 grace.send("nobody", "\0" * 65_536)
 grace.write(ack=str(2**62))
 grace.expect_end("ERROR")
+
+print("a session whose claim has arrived after the end of its connection is released at a message")
+own = locate(b"alice")[0]
+late = {"device": {"user": b"ivan", "device": 1}, "connection_id": 1_000_000}
+claim = call_sessions("Claim", gateway_id=own.gateway_id, incarnation=own.incarnation, items=[late])
+assert claim.epoch > 0
+Device(mint("judy")).send("ivan", "this one waits")
+deadline = time.monotonic() + TIMEOUT_S
+while locate(b"ivan"):
+    assert time.monotonic() < deadline, "the device is still online"
+    time.sleep(0.1)
+Device(mint("ivan")).expect(text="this one waits")
 
 print("the gateway makes up for the events that it has missed")
 with link.pause:
