@@ -1,6 +1,8 @@
 """A client of the Redis protocol that never reconnects and never repeats a command."""
 
 import socket
+import ssl
+from functools import cache
 from typing import Any
 
 Word = bytes | str | int
@@ -39,14 +41,24 @@ def expect(got: object, expected: object, what: str) -> None:
     assert got == expected, f"{what}: expected {expected!r:.600}, got {got!r:.600}"
 
 
+@cache
+def load_trusted_authorities() -> ssl.SSLContext:
+    return ssl.create_default_context()
+
+
 class Connection:
     def __init__(self, address: str) -> None:
-        """The address is HOST:PORT, or the path of a Unix socket."""
+        """The address is HOST:PORT, rediss://:PASSWORD@HOST:PORT, or the path of a Unix socket."""
+        login, _, address = address.rpartition("@")
         host, _, port = address.partition(":")
         self.socket = socket.socket(socket.AF_INET if port else socket.AF_UNIX)
         self.socket.settimeout(60)
         self.socket.connect((host, int(port)) if port else address)
+        if login:
+            self.socket = load_trusted_authorities().wrap_socket(self.socket, server_hostname=host)
         self.input = self.socket.makefile("rb")
+        if login:
+            self.ask("AUTH", login.removeprefix("rediss://:"))
 
     def send(self, *commands: Command) -> None:
         parts = []

@@ -7,6 +7,7 @@ So only a user's last request can have an unknown outcome, and all other replies
 import hashlib
 import itertools
 import signal
+import ssl
 import sys
 import threading
 import time
@@ -169,7 +170,7 @@ class WebServer:
                 connection = self.connect()
                 while not stop.wait(PAUSE_S):
                     self.send_requests(connection)
-            except ConnectionError:
+            except (ConnectionError, ssl.SSLEOFError):
                 time.sleep(0.1)
             except ErrorReply as error:
                 self.errors[str(error)] += 1
