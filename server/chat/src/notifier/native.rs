@@ -2,6 +2,17 @@
 //!
 //! A token is forgotten only if the body of an answer says so. A status alone may come from a wrong
 //! URL, and would erase all tokens.
+//!
+//! Each module has a table of answers, which the tests check. The actions are:
+//!
+//! | action | meaning |
+//! |---|---|
+//! | forget | the push token is removed from the store, unless the device has sent another one |
+//! | repeat | the wake-up is sent again with growing pauses, and not before the given time |
+//! | alarm | the alarm `apns` or `fcm` is raised |
+//! | doubt | the alarm is raised if no wake-up has succeeded for 10 minutes |
+//!
+//! A failed connection has the actions *doubt* and *repeat*.
 
 mod apns;
 mod fcm;

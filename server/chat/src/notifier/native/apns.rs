@@ -1,4 +1,29 @@
 //! Apple's push service: HTTP/2, with a provider token that this process signs.
+//!
+//! | status | `reason` | action |
+//! |---|---|---|
+//! | 200 | | sent |
+//! | 400 | `BadDeviceToken`, `DeviceTokenNotForTopic` | doubt |
+//! | 400 | `BadTopic`, `MissingTopic`, `TopicDisallowed` | alarm |
+//! | 400 | `BadCollapseId`, `BadExpirationDate`, `BadMessageId`, `BadPriority` | alarm |
+//! | 400 | `DuplicateHeaders`, `InvalidPushType`, `MissingDeviceToken` | alarm |
+//! | 400 | `PayloadEmpty` | alarm |
+//! | 400 | `IdleTimeout` | repeat |
+//! | 403 | `ExpiredProviderToken` | doubt, repeat after 60 s |
+//! | 403 | `InvalidProviderToken`, `MissingProviderToken` | alarm |
+//! | 403 | `UnrelatedKeyIdInToken`, `BadEnvironmentKeyIdInToken` | alarm |
+//! | 403 | `BadCertificate`, `BadCertificateEnvironment`, `Forbidden` | alarm |
+//! | 404 | `BadPath` | alarm |
+//! | 405 | `MethodNotAllowed` | alarm |
+//! | 410 | `Unregistered`, `ExpiredToken` | forget |
+//! | 404, 410 | none: another server has answered | alarm |
+//! | 413 | `PayloadTooLarge` | alarm |
+//! | 429 | `TooManyRequests`, `TooManyProviderTokenUpdates` | repeat after 60 s |
+//! | 500 | `InternalServerError` | repeat after 900 s |
+//! | 503 | `ServiceUnavailable`, `Shutdown` | repeat after 900 s |
+//!
+//! After `ExpiredProviderToken`, chat renews its provider token and repeats the wake-up at once, if
+//! that token is at least 20 minutes old. Apple refuses earlier renewals.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,4 +1,20 @@
 //! Firebase Cloud Messaging, with its HTTP v1 API.
+//!
+//! | status | `errorCode` | action |
+//! |---|---|---|
+//! | 200 | | sent |
+//! | 400 | `INVALID_ARGUMENT`, `UNSPECIFIED_ERROR` | doubt |
+//! | 401 | `THIRD_PARTY_AUTH_ERROR` | doubt |
+//! | 401 | none: the access token is refused, and is renewed | doubt, repeat after 10 s |
+//! | 403 | `SENDER_ID_MISMATCH` | doubt |
+//! | 403 | none: the API is not enabled, or the account may not send | alarm |
+//! | 404 | `UNREGISTERED` | forget |
+//! | 404 | none: the project or the URL is wrong | alarm |
+//! | 429 | `QUOTA_EXCEEDED` | repeat after 60 s |
+//! | 500 | `INTERNAL` | repeat after 10 s |
+//! | 503 | `UNAVAILABLE` | repeat after 10 s |
+//!
+//! A longer time in `Retry-After` is obeyed.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,12 @@
 //! Gets Google's access tokens with the key of a service account (RFC 7523).
+//!
+//! | status | `error` | action |
+//! |---|---|---|
+//! | 400 | `invalid_grant`, `invalid_scope` | alarm |
+//! | 401 | `invalid_client`, `unauthorized_client`, `disabled_client`, `deleted_client` | alarm |
+//! | 403 | `access_denied` | alarm |
+//! | 400, 401, 403 | any other | alarm |
+//! | 408, 429, 500, 503 | | doubt, repeat after 10 s |
 
 use std::time::Duration;
 

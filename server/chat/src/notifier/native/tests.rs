@@ -149,13 +149,11 @@ fn describe(answer: &PushAnswer) -> String {
     }
 }
 
-/// Returns the status, the name and the action of each answer in a table of the manual. A row
+/// Returns the status, the name and the action of each answer in the table of a module. A row
 /// without a name stands for an answer without one.
-fn documented_answers(heading: &str) -> Vec<(u16, Option<&'static str>, &'static str)> {
-    let page = include_str!("../../../../../docs/push.md");
-    let section = page.split_once(heading).unwrap().1.split("\n#").next().unwrap();
+fn documented_answers(module: &'static str) -> Vec<(u16, Option<&'static str>, &'static str)> {
     let mut answers = Vec::new();
-    for row in section.lines().filter(|line| line.starts_with("| ")).skip(1) {
+    for row in module.lines().filter(|line| line.starts_with("//! | ")).skip(1) {
         let cells: Vec<_> = row.split('|').map(str::trim).collect();
         let names: Vec<_> = cells[2].split('`').skip(1).step_by(2).map(Some).collect();
         for status in cells[1].split(", ") {
@@ -169,7 +167,7 @@ fn documented_answers(heading: &str) -> Vec<(u16, Option<&'static str>, &'static
 #[tokio::test]
 async fn every_answer_of_apns_has_its_documented_effect() {
     let apns = Channel::apns(false).await;
-    let answers = documented_answers("### Answers of APNs");
+    let answers = documented_answers(include_str!("apns.rs"));
     assert_eq!(answers.iter().filter(|(_, reason, _)| reason.is_some()).count(), 32);
     for (status, reason, action) in answers {
         let body = reason.map(|reason| json!({ "reason": reason }).to_string());
@@ -183,7 +181,7 @@ async fn every_answer_of_apns_has_its_documented_effect() {
 #[tokio::test]
 async fn every_answer_of_fcm_has_its_documented_effect() {
     let fcm = Channel::fcm().await;
-    let answers = documented_answers("### Answers of FCM");
+    let answers = documented_answers(include_str!("fcm.rs"));
     assert_eq!(answers.iter().filter(|(_, code, _)| code.is_some()).count(), 8);
     for (status, code, action) in answers {
         let kind = "type.googleapis.com/google.firebase.fcm.v1.FcmError";
@@ -205,7 +203,7 @@ async fn every_answer_of_fcm_has_its_documented_effect() {
 #[tokio::test]
 async fn every_refusal_of_an_access_token_has_its_documented_effect() {
     let fcm = Channel::fcm().await;
-    let answers = documented_answers("### Answers to a request for an access token");
+    let answers = documented_answers(include_str!("service_account.rs"));
     assert!(answers.len() > 5);
     for (round, (status, error, action)) in (1..).zip(answers) {
         fcm.service.lock().token_refusal = Some((status, json!({ "error": error }).to_string()));
