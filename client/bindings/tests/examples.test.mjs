@@ -8,13 +8,15 @@ import { newDirectory, run, Server, TIMEOUT_MS } from "./server.mjs";
 
 const { CHECKOUT, EXAMPLES, PYTHON } = process.env;
 
-test("the documentation shows six examples unchanged, each in at most 30 lines", async () => {
+test("the documentation shows one example unchanged and links five, each of at most 30 lines", async () => {
   const page = await readFile(`${CHECKOUT}/docs/clients.md`, "utf8");
-  const examples = [...page.matchAll(/<!-- (\S+) -->\n```\w+\n(.*?)```/gs)];
-  assert.equal(examples.length, 6);
-  for (const [, file, shown] of examples) {
-    assert.equal(shown, await readFile(`${CHECKOUT}/${file}`, "utf8"));
-    assert.ok(shown.trimEnd().split("\n").length <= 30, `${file} has more than 30 lines`);
+  const [, shownFile, shown] = page.match(/<!-- (\S+) -->\n```\w+\n(.*?)```/s);
+  assert.equal(shown, await readFile(`${CHECKOUT}/${shownFile}`, "utf8"));
+  const linked = [...page.matchAll(/\]\(\.\.\/(\S+\/examples\/\S+?)\)/g)].map((link) => link[1]);
+  assert.equal(linked.length, 5);
+  for (const file of [shownFile, ...linked]) {
+    const example = await readFile(`${CHECKOUT}/${file}`, "utf8");
+    assert.ok(example.trimEnd().split("\n").length <= 30, `${file} has more than 30 lines`);
   }
 });
 
