@@ -50,7 +50,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} uses over 80 % of its limit of open files"
-          runbook_url: docs/operations/install.md#configure-a-process
+          runbook_url: docs/operations/repair.md#a-node-has-no-file-descriptors
 
       - alert: SwitchboardCertificateExpires
         expr: switchboard_certificate_expires_timestamp_seconds - time() < 14 * 86400

@@ -24,7 +24,10 @@ FOREIGN_METRICS = {
     "node_filesystem_size_bytes": ["mountpoint"],
 }
 # Label values that appear only after faults that the script does not cause.
-FAULT_VALUES = {"code": {"DataLoss", "PROTOCOL", "TOO_MANY_CONNECTIONS", "403"}}
+FAULT_VALUES = {
+    "code": {"DataLoss", "PROTOCOL", "TOO_MANY_CONNECTIONS", "403"},
+    "alarm": {"backup"},
+}
 KEYWORDS = {"and", "or", "unless", "offset", "group_left"}
 
 MATCHER = re.compile(r'(\w+)\s*(?:=~|!~|!=|=)\s*"([^"]*)"')
