@@ -75,7 +75,7 @@ pub fn binary() -> Result<PathBuf> {
 pub(crate) fn warn_if_unoptimized(binary: &Path) {
     let version = TestBinary::new(binary).run(["--version"]);
     if version.is_ok_and(|version| version.contains("unoptimized")) {
-        eprintln!("warning: {} is unoptimized: build it with --profile dist", binary.display());
+        eprintln!("warning: {} is unoptimized: build it with --release", binary.display());
     }
 }
 

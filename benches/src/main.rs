@@ -104,7 +104,7 @@ fn main() -> ExitCode {
 fn run(command: BenchesCommand) -> Result<()> {
     let is_measuring = matches!(command, BenchesCommand::Report(_) | BenchesCommand::Soak(_));
     if is_measuring && cfg!(debug_assertions) {
-        eprintln!("warning: switchboard-benches is unoptimized: build it with --profile dist");
+        eprintln!("warning: switchboard-benches is unoptimized: build it with --release");
     }
     match command {
         BenchesCommand::Report(ReportArgs { only, files, quick, dir }) => {

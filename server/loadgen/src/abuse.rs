@@ -241,7 +241,7 @@ struct BoundedAmount {
     allowed: u64,
 }
 
-/// The result of [`run_abuse`](super::run_abuse). Field names are JSON keys.
+/// The result of [`run_abuse`]. Field names are JSON keys.
 #[derive(Debug, Serialize)]
 pub struct AbuseReport {
     accounts: usize,

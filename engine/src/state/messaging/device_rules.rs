@@ -4,7 +4,7 @@
 //!
 //! | device | encrypted messages | other messages | at the limit of devices |
 //! |---|---|---|---|
-//! | listed | yes | yes | stays |
+//! | listed | yes | yes | makes room after a long absence, unless it is the primary |
 //! | *unlinked*: has keys, and is not listed | no | no | makes room |
 //! | has no keys, and is not listed | no | yes | makes room if nothing waits for it |
 //! | primary, not listed, and has not logged in | no | no | |

@@ -30,7 +30,8 @@ const CLUSTER_ADVICE: &str = "If the backup is of a cell, its copy serves nobody
 ///
 /// With --peers, each node gets the directory node-ID in --out, with its share of the shards. The
 /// nodes start on them as a whole cluster. The command needs the memory of one shard, and disk space
-/// for three copies. With --data, one node gets all shards, and needs the memory for all of them.
+/// for up to four times the backup. With --data, one node gets all shards, and needs the memory for
+/// all of them.
 ///
 /// Verifies the backup first. Each data directory must be missing or empty. Versions, epochs and seqs
 /// continue above those of the old cluster and of all earlier restores. They come from the date, so
