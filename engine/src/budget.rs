@@ -8,6 +8,20 @@
 //!
 //! All jobs add their pauses to one schedule, so more jobs do not take more from the clients.
 //! Pauses never change a result, so replicas with different budgets stay equal.
+//!
+//! Work runs without pauses in these cases:
+//! - A snapshot begins while its shard has fewer than three other reachable copies.
+//! - Less than twice the disk's reserve is free.
+//! - A defragmentation runs while the memory is almost full.
+//! - The work keeps the log from being purged, and the log has grown too much: by half of the
+//!   shard's size, and at least by 256 MiB.
+//! - Writes outrun a checkpoint.
+//! - The node is stopping, or an operator compares hashes.
+//!
+//! A scrub and the freeing of files always pause as under full load.
+//!
+//! Files are freed rather than reused. Freeing in small pieces delays syncs little, even on a mount
+//! with `discard`. A kept file would also hold erased data.
 
 mod job;
 #[cfg(test)]

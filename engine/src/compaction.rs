@@ -10,6 +10,12 @@
 //! | for writes | the disk is almost full, and a small part of the data is dead |
 //! | for erasure | [`COMPACTION_INTERVAL`] has passed |
 //! | for repair | a segment of the log is damaged |
+//!
+//! Rejected alternatives:
+//! - Overwrite a value where it lies. That breaks the CRCs of frames, and the rule that a synced
+//!   block is never written again.
+//! - Encrypt with a key for each user, and delete that key. That costs a cipher on every read and
+//!   write, and the file of keys has the same problem.
 
 use std::{sync::Arc, time::Duration};
 

@@ -13,6 +13,19 @@
 //! acknowledged, which covers the time since the last mark.
 //!
 //! The module `file` stores the runs and the marks, and `report` sends them.
+//!
+//! The check has two gaps:
+//! - A peer that was away can accept an older copy. It then stops the original node, if that still
+//!   runs.
+//! - A copy from a node's first second has no history, so it can vote until a peer reports it.
+//!
+//! Rejected alternatives:
+//! - Let the leader fill the old disk. The node can vote before that, and elect a node that lacks
+//!   committed entries.
+//! - Store a counter every second. That costs a sync a second, and an isolated copy counts past the
+//!   original.
+//! - Wait for all peers after a restart. One node that is down would keep a second one from
+//!   returning.
 
 mod file;
 mod report;

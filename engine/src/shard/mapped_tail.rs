@@ -10,6 +10,13 @@
 //! entry. When the file is full, the log is flushed and writing begins at byte 0 again. Records are
 //! never synced here. After a power cut the file has any mix of old and new pages, so only consecutive
 //! records count.
+//!
+//! The log itself is not mapped for writing, because the system writes mapped pages in any order.
+//! Recovery could then no longer tell a torn end from damage.
+//!
+//! This file is mapped only on ext4 and tmpfs. On other file systems, an overwrite may need a free
+//! block, so a full disk raises `SIGBUS`. A handler for that signal belongs to the whole process,
+//! so a library must not install one.
 
 use std::{fs::File, io, path::Path, sync::Arc};
 

@@ -9,6 +9,8 @@
 //!
 //! While many expired values wait, the entry is *paced*: each command frees a few of them, and none
 //! waits for hundreds.
+//!
+//! Writes share an entry because each entry costs 24 bytes in the log's index.
 
 use std::sync::mpsc::SyncSender;
 

@@ -4,6 +4,12 @@
 //! A backlog of expired or flushed values is kept out of the clients' way. An ordinary entry frees
 //! hundreds of values before its first command, and two more for each write or tick. A *paced* entry
 //! frees only a few before each command. So the number of ticks in an entry decides how many are freed.
+//!
+//! The backlog shrinks under any rate of writes, because each write frees more values than it adds.
+//! If only ordinary entries freed values, each write on a slow disk would wait for 256 values.
+//!
+//! The leader waits for its own slow watchers, but cannot see those at followers. So it frees small
+//! pieces, which lets those watchers keep up.
 
 use bytes::Bytes;
 

@@ -9,6 +9,13 @@
 //! change. If the snapshot has already visited the bucket of the user, no copy is needed. So the
 //! extra memory is proportional to the changes, and the writer is blocked for at most one bucket
 //! visit.
+//!
+//! Rejected alternatives:
+//! - Copy a whole bucket at its first change. The writer would wait for thousands of users, and a
+//!   busy shard would hold most of its state twice.
+//! - Keep the copies encoded. They would have to be decoded again when their bodies move.
+//! - Fork the process. That is unsafe with threads, and doubles the pages that are written
+//!   meanwhile.
 
 use std::{convert::Infallible, sync::Arc};
 

@@ -8,6 +8,20 @@
 //! Each name has an id, the number of its cell. Only `apply` writes. Readers take no lock, except for a
 //! scan that a batch has disturbed. A put of a known name changes only its cell, and a touch only its
 //! block. An expired record is hidden at once, and each log entry frees a bounded number of them.
+//!
+//! Rejected alternatives:
+//! - A skip list with a node for each key. A get takes three times as long.
+//! - A B-tree behind a lock. Readers and scans would stop the writer.
+//! - The hash table of `papaya`. A get takes half as long, but scans need a second index with the
+//!   keys.
+//! - Buckets that are copied on write. Random writes would copy all of them just after each
+//!   checkpoint begins.
+//! - A persistent tree. Iterators would get a snapshot, but each put would copy a path of nodes.
+//! - Hash tables that point straight at the records. A get would save one of its three cache
+//!   misses, but each put would also have to update the ordered index. Keeping both pointers would
+//!   take 11 bytes more for each key.
+//!
+//! `cargo bench -p switchboard-benches --features peers --bench values` compares the first three.
 
 mod cells;
 mod decide;

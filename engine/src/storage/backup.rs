@@ -17,6 +17,9 @@
 //! Each part is the state of its group at one log index. The parts are not taken at the same
 //! moment, which is safe because no operation changes two groups. The meta group comes last, so
 //! that it contains every gateway that a session refers to.
+//!
+//! A copy of the data directory would not do as a backup. The log is recycled during the copy, and
+//! the copy would have the memberships and votes of the old nodes.
 
 mod reader;
 

@@ -16,6 +16,9 @@
 //!
 //! A checkpoint is written to a temporary file, synced and renamed, so a file with a final name is
 //! always complete.
+//!
+//! A checkpoint is not incremental. Otherwise a start would load a chain of files, and these files
+//! would keep deleted data.
 
 mod load;
 

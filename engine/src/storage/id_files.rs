@@ -16,6 +16,8 @@
 //! Invariant: the files that the newest durable checkpoint refers to exist and are complete, and
 //! their ordinals are contiguous. Therefore a file and its directory are synced before a checkpoint
 //! refers to the file. A file is removed only when the newest durable checkpoint does not need it.
+//!
+//! Writing all ids into each checkpoint would add half a byte for each byte of payload.
 
 use std::{
     io::{self, BufReader, BufWriter},

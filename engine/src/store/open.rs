@@ -4,8 +4,7 @@
 //! The file `store-restoring` is there from before the first other file until the restored state is
 //! durable. While it exists, only another restore accepts the directory.
 //!
-//! A *snapshot* opens a store beside the process that writes it, without a lock
-//! (`docs/design/shard.md#storage`).
+//! A *snapshot* opens a store beside the process that writes it, without a lock.
 //!
 //! ```text
 //!   a write moves      mapped tail ─▶ log ─▶ checkpoint
@@ -13,6 +12,13 @@
 //! ```
 //! A write leaves a place only after it has reached the next one. So the reader misses none. If the writer
 //! takes a file away meanwhile, the reader begins again.
+//!
+//! Rejected alternatives for a snapshot:
+//! - A lock or a mark that keeps the reader's files. A reader that hangs would fill the writer's
+//!   disk, and keep erased data.
+//! - Ask the writer through a socket. A library would have to listen, and a store that hangs could
+//!   not be inspected.
+//! - Copy all bodies at the opening. The reader would need memory for all that is on the disk.
 
 use std::{
     io::{self, Read, Seek},

@@ -3,6 +3,13 @@
 //! The child has a copy of the state that no longer changes, and none of the store's threads. Each
 //! lock may be held permanently. Its writes would overwrite those of the parent. So a call checks the
 //! process before it takes a lock, and the child never frees the store.
+//!
+//! Even reads are refused, because the child could find a session that the parent has ended.
+//!
+//! Rejected alternatives:
+//! - Detect a fork by the process id. That is a system call in each read.
+//! - Hand the store to the child. Both processes go on, and locks that were held at the fork stay
+//!   held.
 
 use std::{
     io,

@@ -3,6 +3,9 @@
 //! They are sorted by name. Each is encoded as its name and then its value, both after their length as
 //! a varint. In memory the encoding is cut into pages, and a change copies only the pages that it
 //! touches.
+//!
+//! All fields are in one record. With a record for each field, a read of all fields would need a
+//! snapshot. An expiry would also remove any number of records in one step.
 
 use std::{borrow::Cow, cmp::Ordering, fmt, sync::Arc};
 

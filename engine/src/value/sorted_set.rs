@@ -2,6 +2,11 @@
 //!
 //! In the log, in files and in messages, a sorted set is [`Fields`] whose values are the scores. In
 //! memory, a second tree has the members in the order of their scores.
+//!
+//! Rejected alternatives:
+//! - Pages, as for a hash. Each change would copy the whole list of pages.
+//! - A skip list that is changed in place. It needs a lock for readers, and a way to take back a
+//!   round that fails.
 
 use std::{fmt, ops::Range};
 

@@ -3,6 +3,15 @@
 //! A round in which a step has read its time logs a *bound*: all times so far are below it. The
 //! bound is stored like a reply. So it reaches every later leader and both halves of a split, and
 //! `apply` refuses the round if another leader has logged a bound meanwhile.
+//!
+//! The microseconds must differ, because rate limiters use the result of `TIME` to name their
+//! attempts.
+//!
+//! Rejected alternatives:
+//! - A new leader continues after the last stamp. But a read logs no stamp, and a stamp may be
+//!   earlier than the times that its steps saw.
+//! - Reserve times ahead, so that reads need no entry. After each election, `TIME` would jump ahead
+//!   and then stand almost still.
 
 use std::time::Duration;
 

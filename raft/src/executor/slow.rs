@@ -2,6 +2,9 @@
 //!
 //! The step first reserves its keys, and waits until their pending effects are applied. Then the thread
 //! needs only the applied state.
+//!
+//! If the step changes a key that expires meanwhile, the step runs again. An expired value must not
+//! come back.
 
 use std::{
     collections::HashSet,

@@ -2,6 +2,15 @@
 //!
 //! Replies to reads are stored too, because a repeated read must not see the writes that have
 //! followed it. They cause no commit, but are logged with the next round of their origin.
+//!
+//! A reply is kept only until its origin has passed it on. A single node stores no replies.
+//!
+//! Limits:
+//! - At most 4 MiB of replies are kept for one origin. A reply to a write is kept only up to 64
+//!   KiB. Beyond these limits, a repeat gets an error that the outcome is unknown.
+//! - If a reply to a read exceeds 96 bytes, only its hash is kept, unless the round is small.
+//!   Otherwise each session that is read would be logged. A repeat gets the same reply. It gets
+//!   `TRYAGAIN` if the value has changed and a later command may have run.
 
 use std::{collections::BTreeMap, ops::Range};
 

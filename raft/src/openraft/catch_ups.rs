@@ -7,6 +7,11 @@
 //! openraft purges the log without regard to a snapshot in flight. The follower would then need the
 //! next snapshot, and so on for as long as clients write. Nothing here is durable: the next leader
 //! begins again.
+//!
+//! Limits:
+//! - The leader gives up if the follower is away for a minute, or has not caught up in six hours.
+//! - The log beyond `log_bytes_max` may take six times the snapshot's size. It may take at most
+//!   half of the disk space that is free before the reserve.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

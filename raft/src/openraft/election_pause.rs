@@ -10,6 +10,12 @@
 //! others, and every other majority contains a replica that pauses.
 //!
 //! A pause only prevents elections, so neither votes nor leases depend on it for their safety.
+//!
+//! Rejected alternatives:
+//! - A longer election timeout. It slows every failover, and openraft's lease grows with it.
+//! - Double the timeout after each failed election. That needs several failed elections, each with
+//!   its syncs. It also slows the election after a partition.
+//! - Answer a vote before its sync. A voter that crashes could vote twice in one term.
 
 use parking_lot::Mutex;
 use tokio::time::Instant;

@@ -11,6 +11,11 @@
 //! Truncations and purges return before they are durable. That is safe: a replacement entry follows
 //! the truncation in the same log, so it cannot become durable first. Installing a snapshot flushes
 //! the log first, so that earlier truncations and purges are durable.
+//!
+//! An idle event loop syncs its entries itself. After a slow sync, the log's thread takes over, so
+//! that reads and heartbeats go on. But the first stalled sync blocks the loop, and its groups may
+//! elect other leaders meanwhile. If a single node has only that loop, its gateways can lose their
+//! leases.
 
 use std::{
     fmt::Debug,

@@ -13,6 +13,14 @@
 //!   submitted.
 //! - If an entry fails, all proposals that are queued at that moment fail too. So a proposal never
 //!   takes effect in place of an earlier one that it was queued behind.
+//!
+//! Rejected ways to lower the cost of entries:
+//! - Pause between the entries of a group. That would delay every write of a lightly loaded
+//!   cluster.
+//! - Send fewer heartbeats to followers that have just answered. That saves few messages, and
+//!   shortens the margin before an election.
+//! - Share one copy of a body between entry, frame and followers. That needs messages in several
+//!   slices, which protobuf does not offer.
 
 use std::collections::VecDeque;
 use std::pin::pin;

@@ -5,6 +5,12 @@
 //! ```
 //! After the purge, the replica lacks entries that only a snapshot has. It keeps its vote and its log
 //! until then, so it never forgets what a majority has relied on.
+//!
+//! Rejected alternatives:
+//! - Remove the replica, and add it again. That needs two changes of members, and leaves only two
+//!   voters for a time.
+//! - Repair only the damaged record from a peer. That needs a further protocol, and would not help
+//!   a replica that has diverged.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -7,6 +7,15 @@
 //! All replicas of a group begin with the same state at the same log index, so none needs a snapshot.
 //! The meta group gets its nodes and its placement by the commands that found a cluster. These exist in
 //! every format, so the format stays that of the backup.
+//!
+//! Rejected alternatives:
+//! - Write everything again through the API. Old messages would get new seqs, so every device would
+//!   show its mailbox twice.
+//! - Restore onto one node, and then rebalance. That node needs the memory of the whole cluster.
+//! - Run a restore on each node. Each node needs the whole file. All must agree on the cluster's
+//!   id, the generation and each other's disks.
+//! - Load the backup into a running cluster. It would serve, and pass health checks, while it has
+//!   only a part of the data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read};

@@ -11,6 +11,16 @@
 //!
 //! While nodes are missing, most of the known clocks may be wrong. So a group follows a step only once a
 //! majority of all nodes has made it. After a start it has no pace to keep, and waits for a while.
+//!
+//! Rejected alternatives for the time of a new leader:
+//! - The clocks alone. A node that starts while most clocks are wrong would trust them, although
+//!   its leader has rejected them.
+//! - The leader's clock in every heartbeat. The messages of openraft have no field for it.
+//! - Regular stamps in idle shards. An idle cluster would never stop writing.
+//! - The lowest known clock, in place of the median. One clock from 1970 would give new values a
+//!   lifetime that has already ended.
+//! - Wait without a limit for missing clocks. One wrong clock and two dead nodes would then keep a
+//!   cluster from starting, although it has a majority.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

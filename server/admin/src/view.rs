@@ -5,6 +5,9 @@
 //! ```
 //! Both steps are pure. A node collects the reports for its console and its metrics, and the command
 //! line for `cluster status` and `top`.
+//!
+//! The command line finds the problems itself. It uses only calls that the previous release has
+//! too, so that it works during an upgrade.
 
 mod cluster;
 mod node;

@@ -3,6 +3,9 @@
 //!
 //! The task works in *turns*: it reads frames, handles the events from other tasks, and writes to
 //! the socket once. Signals bypass the conversation, so an idle connection stays compacted.
+//!
+//! A task is as large as its largest `await`. So the handshake has its own task, and rare waits are
+//! boxed.
 
 mod executor;
 mod key_requests;

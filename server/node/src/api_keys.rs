@@ -3,6 +3,12 @@
 //! A key is `sb_` and 64 hexadecimal digits, which encode 32 random bytes. Only its SHA-256 hash is
 //! stored. The hash is in the meta group, so every node has it. The first bytes of the hash are the
 //! public id of the key.
+//!
+//! A check needs no other node. A plain hash is enough, because a key has 256 random bits.
+//!
+//! Rejected alternatives:
+//! - Keys in the configuration. Each change would need a restart.
+//! - Signed tokens. Their revocation would still need a replicated list.
 
 use aws_lc_rs::{constant_time::verify_slices_are_equal, digest};
 use switchboard_engine::{ApiKeyId, ApiKeyInfo};

@@ -2,6 +2,9 @@
 //!
 //! Events do not pass through Raft, because they matter most while there is no majority. Each node
 //! records what it sees, and copies the events of the others.
+//!
+//! Log files are not enough, because the machine that matters may be gone. The order of the events
+//! depends on the clocks, and no backup has them.
 
 mod file;
 #[cfg(test)]

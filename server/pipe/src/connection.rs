@@ -1,6 +1,9 @@
 //! The task of one connection.
 //!
 //! The futures of calls are boxed, so an idle connection has no memory for them.
+//!
+//! A connection has one batch of sends in flight, so no send can overtake a failed one. The price
+//! is that a shard without a leader also delays the connection's messages to other shards.
 
 use std::{
     collections::{HashMap, VecDeque},

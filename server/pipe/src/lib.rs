@@ -10,6 +10,10 @@
 //! ```
 //! All tasks run on one thread, so they begin in the order of their lines. Other threads only read
 //! and write bytes.
+//!
+//! This process renews the lease, so a frozen parent would keep its devices online. The process
+//! therefore exits when its lines stay unread. A heartbeat would also notice a frozen parent that
+//! gets no lines, but each gateway would have to answer it.
 
 #![forbid(unsafe_code)]
 

@@ -6,6 +6,9 @@
 //! Bytes that are not yet in memory come out of a [`BudgetShare`], and wait or are refused if it is
 //! full. Bytes that are already there only count towards the total. Two rules close connections:
 //! the largest go when the total is exceeded, and slow ones go when a share is full.
+//!
+//! A slow client is closed only while others need its room. A fixed timeout would also end clients
+//! on slow links that harm no one.
 
 mod account;
 mod charge;

@@ -11,6 +11,12 @@
 //! A port is full at its own limit, or when the clients of all ports together have all open files that
 //! the process can spare. The limit of open files is read for each connection, so `prlimit` takes
 //! effect at once.
+//!
+//! If probes waited in the kernel's backlog, Kubernetes would restart a sound node. A separate port
+//! for probes would not help operators and nodes.
+//!
+//! The web chat hands the socket of a WebSocket to the gateway. A relay would take three open files
+//! for each device, and would hide the device's address.
 
 mod admission;
 mod counts;

@@ -9,6 +9,14 @@
 //!               (1 in N)                                             └─▶ queue ─▶ OTLP collector
 //! ```
 //! A span has only ids, times and constant strings, so it cannot contain a user id or a body.
+//!
+//! A device can choose an id that is always traced, so each process limits its spans per second.
+//! Traces are flat, and cannot continue a trace of the application.
+//!
+//! Rejected alternatives:
+//! - A trace context in the headers of a call. It could not follow one message, because messages
+//!   travel in batches and wait in mailboxes for days.
+//! - A context in each message. It would add 25 bytes to every frame, log entry and mailbox.
 
 use std::{
     hash::{BuildHasher as _, RandomState},

@@ -17,6 +17,9 @@
 //! ```
 //! Forgetting a slice only moves the start of the window. Later entries remove the forgotten ids
 //! from the table, a few at a time. So no entry is delayed by the removal of a whole slice.
+//!
+//! An id is kept as a hash of 128 bits. With 64 bits, a sender who has seen enough ids could search
+//! for a collision.
 
 mod encode;
 mod id_queue;

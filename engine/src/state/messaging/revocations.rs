@@ -4,6 +4,15 @@
 //! A revocation covers all tokens issued up to a given time, so the store need not know the tokens
 //! themselves. An entry leaves the table after [`REVOCATION_LIFE_MS`]. Its time then stays with the
 //! user, in the access table, unless the user was erased.
+//!
+//! The table is limited, because a new leader reads it to find the connections that must still end.
+//! The time stays with the user, because a token can outlive the entry. Later corrections of the
+//! clock do not shift that time. Otherwise it could cover tokens from just after the revocation.
+//!
+//! Rejected alternatives:
+//! - Refuse every token older than 30 days. Gateways that call gRPC would lose logins that were
+//!   never revoked.
+//! - Keep the time of an erasure too. The store would keep the names of erased users permanently.
 
 use std::{collections::BTreeMap, ops::Bound};
 

@@ -7,6 +7,17 @@
 //! A *defragmentation* moves all records to new blocks and frees the spares, so that the holes go.
 //! It first lists the blocks by address, and then empties one *region* of memory after the other. In
 //! any other order, no page would be free before the end, and the values would be in memory twice.
+//!
+//! Long hashes, sets and sorted sets are not defragmented.
+//!
+//! Rejected alternatives:
+//! - Only refuse writes by resident memory. A store that is mostly holes would refuse them until
+//!   its restart.
+//! - Copy only the records of sparse pages. The allocator would have to name those pages, but each
+//!   program chooses its own allocator.
+//! - Only defragment, without spares. The copies would lie in the arena of the copying thread. So
+//!   all values would be copied whenever a quarter of them is replaced.
+//! - Limit glibc to one arena. That option belongs to the program.
 
 use std::{
     collections::{BTreeMap, VecDeque},

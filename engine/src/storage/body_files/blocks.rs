@@ -9,6 +9,10 @@
 //! A block contains whole records. It is compressed with LZ4 if its stored length is below its
 //! plain length. A *plain offset* counts the bytes of all earlier records as if no block were
 //! compressed; queued messages refer to their records by it.
+//!
+//! Records are compressed together, because a single text is too short to compress. The price is
+//! that a fetch decompresses a whole block. Damage can also make a whole block unreadable, or the
+//! whole file if it hits the end. An embedded `Store` does not compress.
 
 use std::{
     io::{self, Read},

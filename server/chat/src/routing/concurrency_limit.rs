@@ -18,6 +18,14 @@
 //! - No window is 0, so every stream gets a further response, and with it a new window.
 //! - An adjustment uses only calls that started after the previous adjustment, so that no call
 //!   lowers the limit twice.
+//!
+//! Rejected alternatives:
+//! - The gradient of Netflix' `concurrency-limits`. It compares with a long-term latency, which
+//!   rises in a long overload.
+//! - `governor` and `tower::limit`. They have fixed rates and fixed concurrency.
+//! - Vegas. It mistakes a larger batch for a queue, and settles far below the capacity.
+//! - Stop reading a gateway's stream at the limit. Its direct receipts would wait too, until they
+//!   time out and are stored.
 
 use std::time::Duration;
 

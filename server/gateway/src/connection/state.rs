@@ -2,6 +2,9 @@
 //!
 //! Most connections are idle most of the time. So the size of an idle connection decides how many
 //! devices a gateway can serve.
+//!
+//! An idle connection also has no timer and no buffers. The price is an allocation when a message
+//! arrives. Silence is also noticed late, by up to a tenth of a keep-alive.
 
 use super::{
     conversation::{DeviceConversation, IdleConversation},

@@ -7,6 +7,15 @@
 //!
 //! No object is ever overwritten, and no chunk can be read before its head exists. So each chunk
 //! that is read once stays the same.
+//!
+//! Packs exist because a GiB travels as 8,739 chunks, and S3 charges for each object that is
+//! written. A modified client can store each chunk twice, alone and in a pack. Its quota counts the
+//! chunk only once.
+//!
+//! Rejected alternatives:
+//! - Larger frames. Each connection could take megabytes, and a text would wait behind them.
+//! - Merge stored chunks later. All 8,739 writes remain, and reads and deletions come on top.
+//! - Multipart uploads. A part must have 5 MiB, so the gateway would hold more.
 
 use std::{collections::BTreeMap, io};
 

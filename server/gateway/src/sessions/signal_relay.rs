@@ -6,6 +6,13 @@
 //! ```
 //! There is one task per destination gateway, so an unresponsive gateway does not delay the signals
 //! for the others. Likewise, each cell has its own first queue and look-ups.
+//!
+//! Rejected alternatives:
+//! - Messages with a short ttl. Each signal would cost a replicated write, an acknowledgement, a
+//!   receipt, and a sync on both devices.
+//! - Presence from the store's sessions. The servers would have to store contacts and their
+//!   consent.
+//! - Signals through chat processes. They would take one more hop, and share queues with messages.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 

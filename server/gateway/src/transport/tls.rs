@@ -10,6 +10,8 @@
 //! - `outgoing` is written before more data is encrypted. So it holds at most one record of data,
 //!   and the records that rustls itself sends.
 //! - Records are written in the order of their encryption.
+//!
+//! `tokio-rustls` is not used, because it keeps 4 KiB per connection.
 
 use std::{
     future::poll_fn,

@@ -7,6 +7,13 @@
 //! The events come from the log, so they have the order of the sessions, whichever process ends one.
 //! They outlive the loss of a node or of a chat process, and may then be reported twice. Without a
 //! chat process that has a webhook, nothing is collected.
+//!
+//! Gateways cannot report these events. A gateway could not report its own death, and its clock
+//! would not give the order of two sessions.
+//!
+//! The events are not in the replicated state. There they would cost memory and space in
+//! checkpoints, even without a webhook. The price is that waiting events are lost if all replicas
+//! stop at once.
 
 mod queue;
 

@@ -1,4 +1,7 @@
 //! Follows the changes of values in all shards.
+//!
+//! Each watch of values has a stream of its own, because it may skip no change. On a shared stream,
+//! a slow watch would delay the others.
 
 use std::future::ready;
 

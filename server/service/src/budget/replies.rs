@@ -3,6 +3,13 @@
 //! Only the code that loads the data knows its size, and calls [`reserve_reply`]. A read that finds
 //! no room must not wait with what it has loaded so far. So [`build_reply`] drops it, waits for all
 //! the room that it has asked for, and starts it again.
+//!
+//! Reads that wait with a part of their data could deadlock. Reserving the largest size for each
+//! read would allow a small node only ten forwarded reads at a time. The price of starting again is
+//! a second transfer from the leader during a burst.
+//!
+//! If a Redis read finds no room at the leader, the client's node repeats it as a plain read, which
+//! can wait.
 
 use std::{
     cell::RefCell,

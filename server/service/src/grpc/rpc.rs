@@ -2,6 +2,8 @@
 //!
 //! Only the code in this file is compiled for each rpc: it decodes the request, runs the handler,
 //! and hides the type of the response.
+//!
+//! The table lists every rpc with its roles, because a check in each service could be forgotten.
 
 use std::{fmt, future::ready, sync::Arc};
 

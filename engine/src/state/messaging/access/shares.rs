@@ -10,6 +10,12 @@
 //! | the last | only for the user's own devices and the back end |
 //!
 //! A share follows the free room, so a sender who holds nothing is the last to be refused.
+//!
+//! Rejected alternatives:
+//! - Fixed shares. Large ones let a few accounts fill the strangers' half of a mailbox. Small ones
+//!   are too small for a real sender.
+//! - Store the sender in each waiting message. That costs 8 bytes on top of 40, also in the many
+//!   mailboxes that never fill.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -8,6 +8,9 @@
 //!  version = (start of the node in ms << 14) + number of the event │ 8 bits of the node's id
 //! ```
 //! So the versions of an earlier run are older, unless it had 2^14 events per millisecond.
+//!
+//! A watch can be resumed only at the same node, because each node has its own order of events. A
+//! position for each shard could be resumed anywhere, but would not fit the released field.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

@@ -1,4 +1,13 @@
 //! Serves `PresenceService.Watch`: names the users of a stream whose sessions may have changed.
+//!
+//! A gateway watches the contacts of each connection, so one process has tens of thousands of
+//! watches.
+//!
+//! A stream carries names, not sessions. So the node keeps no sessions for the stream, and after a
+//! gap the client only locates its users again. The price is one look-up for each change.
+//!
+//! A shard without a leader does not end the stream, because all watches of the client would start
+//! again.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

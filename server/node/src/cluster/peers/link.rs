@@ -6,6 +6,9 @@
 //!
 //! The peer closes a connection when the certificate that has opened it expires. So after a renewal,
 //! the link moves to a new connection, at a moment when no call is in flight.
+//!
+//! The link does not wait for the expiry, because all certificates of a cluster often expire in the
+//! same second.
 
 use std::{sync::Arc, time::Duration};
 
