@@ -9,19 +9,25 @@
 //! All jobs add their pauses to one schedule, so more jobs do not take more from the clients.
 //! Pauses never change a result, so replicas with different budgets stay equal.
 //!
-//! Work runs without pauses in these cases:
-//! - A snapshot begins while its shard has fewer than three other reachable copies.
+//! All work runs without pauses in these cases:
 //! - Less than twice the disk's reserve is free.
 //! - A defragmentation runs while the memory is almost full.
-//! - The work keeps the log from being purged, and the log has grown too much: by half of the
-//!   shard's size, and at least by 256 MiB.
-//! - Writes outrun a checkpoint.
-//! - The node is stopping, or an operator compares hashes.
+//! - A write waits for the next segment or for a checkpoint.
+//! - The node is stopping.
 //!
-//! A scrub and the freeing of files always pause as under full load.
+//! A single job runs without pauses in these cases:
+//! - It is a snapshot that begins while its shard has fewer than three other reachable copies.
+//! - It keeps the log from being purged, and the log has grown too much: by half of the shard's
+//!   size, and at least by 256 MiB.
+//! - It is a checkpoint, and writes outrun it.
+//! - It computes a hash for an operator's comparison of replicas.
 //!
-//! Files are freed rather than reused. Freeing in small pieces delays syncs little, even on a mount
-//! with `discard`. A kept file would also hold erased data.
+//! Outside these cases, a scrub and the freeing of files pause as under full load, even without
+//! clients.
+//!
+//! Only segments of the log are reused. Other files are freed in small pieces, which delays syncs
+//! little, even on a mount with `discard`. A file that is kept for reuse would still hold erased
+//! data.
 
 mod job;
 #[cfg(test)]

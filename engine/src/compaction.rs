@@ -15,7 +15,7 @@
 //! - Overwrite a value where it lies. That breaks the CRCs of frames, and the rule that a synced
 //!   block is never written again.
 //! - Encrypt with a key for each user, and delete that key. That costs a cipher on every read and
-//!   write, and the file of keys has the same problem.
+//!   write, and the deleted key would still have to be erased from its own file.
 
 use std::{sync::Arc, time::Duration};
 

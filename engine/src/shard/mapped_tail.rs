@@ -14,9 +14,9 @@
 //! The log itself is not mapped for writing, because the system writes mapped pages in any order.
 //! Recovery could then no longer tell a torn end from damage.
 //!
-//! This file is mapped only on ext4 and tmpfs. On other file systems, an overwrite may need a free
-//! block, so a full disk raises `SIGBUS`. A handler for that signal belongs to the whole process,
-//! so a library must not install one.
+//! This file is mapped only on ext4 and tmpfs, and is otherwise written with system calls. On other
+//! file systems, an overwrite may need a free block, so a full disk would raise `SIGBUS`. A handler
+//! for that signal belongs to the whole process, so a library must not install one.
 
 use std::{fs::File, io, path::Path, sync::Arc};
 

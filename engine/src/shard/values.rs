@@ -6,10 +6,7 @@
 //! frees only a few before each command. So the number of ticks in an entry decides how many are freed.
 //!
 //! The backlog shrinks under any rate of writes, because each write frees more values than it adds.
-//! If only ordinary entries freed values, each write on a slow disk would wait for 256 values.
-//!
-//! The leader waits for its own slow watchers, but cannot see those at followers. So it frees small
-//! pieces, which lets those watchers keep up.
+//! Without paced entries, each write on a slow disk would wait until 256 values are freed.
 
 use bytes::Bytes;
 

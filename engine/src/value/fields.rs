@@ -5,7 +5,7 @@
 //! touches.
 //!
 //! All fields are in one record. With a record for each field, a read of all fields would need a
-//! snapshot. An expiry would also remove any number of records in one step.
+//! snapshot, and one expiry would have to remove any number of records at once.
 
 use std::{borrow::Cow, cmp::Ordering, fmt, sync::Arc};
 

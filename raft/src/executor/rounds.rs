@@ -1,9 +1,4 @@
 //! Decides what becomes of a step that has run: a reply at once, a place in the open round, or a refusal.
-//!
-//! A step sees one time. A value that the step has found alive must not expire before the commit.
-//! Otherwise most rounds of a rate limiter with short windows would fail. So the leader stamps its
-//! entries just before the earliest such expiry. That holds log time back by at most 3 s. The
-//! leader adds this delay to new lifetimes, up to the maximum ttl.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,8 +3,8 @@
 //! The step first reserves its keys, and waits until their pending effects are applied. Then the thread
 //! needs only the applied state.
 //!
-//! If the step changes a key that expires meanwhile, the step runs again. An expired value must not
-//! come back.
+//! If the step changes a value that expires meanwhile, `active_request.rs` runs the step again. An
+//! expired value must not come back.
 
 use std::{
     collections::HashSet,

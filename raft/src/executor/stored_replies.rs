@@ -6,11 +6,11 @@
 //! A reply is kept only until its origin has passed it on. A single node stores no replies.
 //!
 //! Limits:
-//! - At most 4 MiB of replies are kept for one origin. A reply to a write is kept only up to 64
-//!   KiB. Beyond these limits, a repeat gets an error that the outcome is unknown.
+//! - At most 4 MiB of replies are kept for one origin. Of a write, only a reply of up to 64 KiB is
+//!   kept. Beyond these limits, a repeat gets an error that the outcome is unknown.
 //! - If a reply to a read exceeds 96 bytes, only its hash is kept, unless the round is small.
-//!   Otherwise each session that is read would be logged. A repeat gets the same reply. It gets
-//!   `TRYAGAIN` if the value has changed and a later command may have run.
+//!   Otherwise each session that is read would be logged. A repeat then reads the value again. It
+//!   gets `TRYAGAIN` if the value has changed and a later command may have run.
 
 use std::{collections::BTreeMap, ops::Range};
 

@@ -8,10 +8,10 @@
 //! next snapshot, and so on for as long as clients write. Nothing here is durable: the next leader
 //! begins again.
 //!
-//! Limits:
-//! - The leader gives up if the follower is away for a minute, or has not caught up in six hours.
-//! - The log beyond `log_bytes_max` may take six times the snapshot's size. It may take at most
-//!   half of the disk space that is free before the reserve.
+//! The leader stops keeping the log for a follower in these cases:
+//! - The follower is away for a minute, or has not caught up in six hours.
+//! - The log exceeds `log_bytes_max` by more than six times the snapshot's size.
+//! - That excess takes more than half of the disk space that is free before the reserve.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

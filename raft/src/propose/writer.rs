@@ -14,6 +14,11 @@
 //! - If an entry fails, all proposals that are queued at that moment fail too. So a proposal never
 //!   takes effect in place of an earlier one that it was queued behind.
 //!
+//! A value that a pending step has found alive must not expire before the step's commit. Otherwise
+//! most rounds of a rate limiter with short windows would fail. So the writer stamps its entries
+//! just before the earliest such expiry, unless that would hold log time back by more than 3 s. The
+//! writer adds this delay to the lifetimes in the entry's proposals, up to the maximum ttl.
+//!
 //! Rejected ways to lower the cost of entries:
 //! - Pause between the entries of a group. That would delay every write of a lightly loaded
 //!   cluster.

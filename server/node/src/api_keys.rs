@@ -4,7 +4,8 @@
 //! stored. The hash is in the meta group, so every node has it. The first bytes of the hash are the
 //! public id of the key.
 //!
-//! A check needs no other node. A plain hash is enough, because a key has 256 random bits.
+//! A node checks a key without asking another node. A plain hash is enough, because a key has 256
+//! random bits.
 //!
 //! Rejected alternatives:
 //! - Keys in the configuration. Each change would need a restart.

@@ -4,7 +4,7 @@
 //! records what it sees, and copies the events of the others.
 //!
 //! Log files are not enough, because the machine that matters may be gone. The order of the events
-//! depends on the clocks, and no backup has them.
+//! depends on the nodes' clocks. A backup contains no events.
 
 mod file;
 #[cfg(test)]

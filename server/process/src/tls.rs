@@ -6,9 +6,6 @@
 //! CertificateAuthority ── issue ──▶ NAME.pem, NAME.key ── load ──▶ Identity ──▶ ServerConfig
 //!   ca.pem, ca.key                                        ▲ reload ──┘
 //! ```
-//!
-//! Between processes, each new connection checks the certificate files, so a renewal needs no
-//! restart. The TLS of tonic would read them only once.
 
 mod authority;
 mod identity;

@@ -14,9 +14,6 @@
 //!
 //! If probes waited in the kernel's backlog, Kubernetes would restart a sound node. A separate port
 //! for probes would not help operators and nodes.
-//!
-//! The web chat hands the socket of a WebSocket to the gateway. A relay would take three open files
-//! for each device, and would hide the device's address.
 
 mod admission;
 mod counts;

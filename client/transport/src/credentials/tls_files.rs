@@ -1,5 +1,8 @@
 //! The TLS settings of a process, and the PEM files of certificates and private keys that they are
 //! loaded from.
+//!
+//! Each new connection checks whether the files have changed, so a renewal needs no restart. The
+//! TLS of tonic would read them only once.
 
 use std::{
     io,

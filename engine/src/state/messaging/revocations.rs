@@ -6,8 +6,9 @@
 //! user, in the access table, unless the user was erased.
 //!
 //! The table is limited, because a new leader reads it to find the connections that must still end.
-//! The time stays with the user, because a token can outlive the entry. Later corrections of the
-//! clock do not shift that time. Otherwise it could cover tokens from just after the revocation.
+//! The time stays with the user, because a token can outlive the entry. It is then kept as a date,
+//! which later corrections of the clock do not shift. A shifted date could cover tokens that were
+//! issued just after the revocation.
 //!
 //! Rejected alternatives:
 //! - Refuse every token older than 30 days. Gateways that call gRPC would lose logins that were

@@ -12,7 +12,8 @@
 //!
 //! Records are compressed together, because a single text is too short to compress. The price is
 //! that a fetch decompresses a whole block. Damage can also make a whole block unreadable, or the
-//! whole file if it hits the end. An embedded `Store` does not compress.
+//! whole file if it hits the end. An embedded `Store` compresses only once a `Directory` has raised
+//! the format.
 
 use std::{
     io::{self, Read},

@@ -1,4 +1,7 @@
 //! Serves the web chat's static files, its WebSocket, and the device list of a user.
+//!
+//! The socket of a WebSocket is handed to the gateway. A relay would take three open files for each
+//! device, and would hide the device's address.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::SocketAddr;

@@ -3,8 +3,9 @@
 //! Most connections are idle most of the time. So the size of an idle connection decides how many
 //! devices a gateway can serve.
 //!
-//! An idle connection also has no timer and no buffers. The price is an allocation when a message
-//! arrives. Silence is also noticed late, by up to a tenth of a keep-alive.
+//! An idle connection also has no buffers. The price is an allocation when a message arrives. It
+//! has no timer either: `table.rs` checks all connections ten times in each keep-alive interval. So
+//! a silent device is noticed up to a tenth of that interval late.
 
 use super::{
     conversation::{DeviceConversation, IdleConversation},

@@ -10,15 +10,7 @@
 //! - In any second, the number of admitted logins is at most the budget plus one burst.
 //! - Logins are admitted in the order of their arrival, at the budget of that moment.
 //!
-//! All gateways share one rate. The leader of the meta group lowers it while logins delay its
-//! commits, and raises it otherwise. A lower rate protects the latency of connected devices, but
-//! the others take longer to return.
-//!
-//! Limits:
-//! - Gateways learn the rate when they renew their lease, every 2 s by default. So a storm of
-//!   logins begins at the full rate.
-//! - A node that leads the meta group and no shard sees no delay.
-//! - A store that shares its cores with the gateways is not protected.
+//! The leader of the meta group sets the budget (`server/messaging/src/leases/login_budget.rs`).
 
 use std::{
     collections::VecDeque,

@@ -1,5 +1,15 @@
 //! Limits the logins per second of each gateway, so that reconnecting devices do not overload the
 //! store.
+//!
+//! All gateways share one budget. Unless `logins_per_second` is set, the leader of the meta group
+//! lowers the budget while logins delay its commits, and raises it otherwise. A lower budget
+//! protects the latency of connected devices, but the other devices take longer to return.
+//!
+//! Limits:
+//! - Gateways learn the budget when they renew their lease, every 2 s by default. So a storm of
+//!   logins begins at the full rate.
+//! - A node that leads the meta group and no shard sees no delay.
+//! - A store that shares its cores with the gateways is not protected.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,7 @@
 //! Claims the sessions of devices whose shards this node leads.
+//!
+//! The leader reads a device's keys, mailbox and budgets for the answer after the commit. If
+//! `apply` read them, the followers would do that work too.
 
 mod removals;
 

@@ -10,8 +10,7 @@
 //! This is not replicated. A new leader compares a held claim with the time of the session instead.
 //!
 //! The leader recognises a repeated claim before it logs the claim. A check in `apply` would need a
-//! new format, and a log entry for each repeat. Only the leader reads the data for the answer,
-//! which saves work on the followers.
+//! new format, and a log entry for each repeat.
 
 use std::{
     collections::VecDeque,

@@ -7,9 +7,6 @@
 //! Reads that wait with a part of their data could deadlock. Reserving the largest size for each
 //! read would allow a small node only ten forwarded reads at a time. The price of starting again is
 //! a second transfer from the leader during a burst.
-//!
-//! If a Redis read finds no room at the leader, the client's node repeats it as a plain read, which
-//! can wait.
 
 use std::{
     cell::RefCell,
