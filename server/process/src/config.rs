@@ -259,7 +259,10 @@ fn check_values<T: Config>(layers: &[ConfigLayer], faults: &mut Faults) -> bool 
         environment::insert_at_path(&mut alone, &path, value.clone());
         let message = match (faults::find_security_fault(&key, value), extract::<T>([&alone])) {
             (Some(fault), _) => format!("{source} {fault}"),
-            (None, Err(error)) => format!("{source}: {}", error.kind),
+            (None, Err(error)) => {
+                let reason = durations::explain_wrong_duration(&key, value);
+                format!("{source}: {}", reason.unwrap_or_else(|| error.kind.to_string()))
+            }
             (None, Ok(_)) => continue,
         };
         faults.add(&key, &message);

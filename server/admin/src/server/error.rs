@@ -103,6 +103,17 @@ impl StoreStartError {
         matches!(self, Self::Open(NodeOpenError::Log(LogOpenError::InUse { .. })))
     }
 
+    /// Whether the data has a format that this release cannot read.
+    #[must_use]
+    pub fn is_of_another_release(&self) -> bool {
+        matches!(
+            self,
+            Self::Open(
+                NodeOpenError::Format { .. } | NodeOpenError::Log(LogOpenError::Version { .. })
+            )
+        )
+    }
+
     /// Whether the data belongs to another node, or to a cluster of several nodes.
     #[must_use]
     pub fn is_of_another_node(&self) -> bool {

@@ -247,6 +247,16 @@ mod tests {
     }
 
     #[test]
+    fn a_wrong_duration_in_a_variable_is_explained_like_that_of_a_flag() {
+        for (text, reason) in [("5seconds", "such as 90s"), ("0.5ms", "a whole number of")] {
+            let variables = [("SWITCHBOARD_LEASE_MS".to_owned(), text.to_owned())];
+            let sources = ConfigSources::new().environment(variables);
+            let error = sources.load::<StoreConfig>().unwrap_err().to_string();
+            assert!(error.contains(text) && error.contains(reason), "{error}");
+        }
+    }
+
+    #[test]
     fn a_flag_refuses_what_its_type_cannot_hold() {
         for args in [["--shards", "4294967296"], ["--listen", "nowhere"], ["--data", ""]] {
             let error = command::<StoreConfig>().try_get_matches_from(args).unwrap_err();

@@ -91,7 +91,7 @@ impl TimeUnit {
 fn parse_milliseconds(text: &str) -> Option<f64> {
     let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
     let mut total = 0.0;
-    let mut rest = text;
+    let mut rest = text.strip_prefix('+').unwrap_or(text);
     loop {
         let (number, after) = rest.split_at(rest.find(|c| !is_numeric(c))?);
         let (suffix, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
@@ -104,8 +104,8 @@ fn parse_milliseconds(text: &str) -> Option<f64> {
     }
 }
 
-/// Replaces each duration with a number in the unit of its key. Any other text stays, and its wrong
-/// type is reported later.
+/// Replaces each duration with a number in the unit of its key. Any other text stays, for
+/// [`explain_wrong_duration`].
 pub(super) fn resolve_durations(values: &mut Dict) {
     for (key, value) in values {
         if let Value::Dict(_, section) = value {
@@ -117,6 +117,13 @@ pub(super) fn resolve_durations(values: &mut Dict) {
             *value = Value::from(count);
         }
     }
+}
+
+/// Says what is wrong with a text that stands in place of a duration.
+pub(super) fn explain_wrong_duration(key: &str, value: &Value) -> Option<String> {
+    let text = super::environment::unquote(value.as_str()?);
+    let reason = TimeUnit::of_key(key)?.parse_whole::<u64>(text).err()?;
+    Some(format!("{text:?} {reason}"))
 }
 
 #[cfg(test)]
@@ -137,6 +144,7 @@ mod tests {
         for (unit, text, count) in [
             (Seconds, "0s", 0_u64),
             (Seconds, "1h30m", 5_400),
+            (Seconds, "+1h", 3_600),
             (Seconds, "1.1h", 3_960),
             (Milliseconds, "15m", 900_000),
             (Milliseconds, "30d", 2_592_000_000),
