@@ -41,9 +41,9 @@ const AUTHORITY_DAYS: u32 = 3_650;
   switchboard cluster prepare --out sessions --add 4=10.0.0.4
 
 A node has gRPC on port 7400, HTTP on 7401 of loopback, and the Redis port on 6379. With HOST:PORT,
-these are PORT and the two after it. The nodes form their cluster when all of them run. Only the owner
-can read the folders. The command overwrites nothing, except that --add writes haproxy.cfg and env
-again, and keeps the previous ones as .old.")]
+these are PORT and the two after it. The nodes form their cluster when all of them run. Only the
+owner can read the folders. The command overwrites nothing, except that --add writes haproxy.cfg and
+env again, and keeps the previous ones as .old.")]
 pub(crate) struct ClusterPrepareArgs {
     /// A node, with the name or IP address at which the others reach it; once for each node
     #[arg(long, value_name = "ID=HOST[:PORT]", value_delimiter = ',', num_args = 1.., required_unless_present = "add")]
