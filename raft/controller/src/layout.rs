@@ -202,8 +202,9 @@ impl<'a> ReplicaLayout<'a> {
 
     /// What a node lacks for the copy that it makes of its own replica during a split.
     pub(crate) fn find_split_shortage(&self, shard: u32, node: NodeId) -> Option<Shortage> {
+        let size = self.size_on_arrival(shard);
         let mut resources = [Resource::Memory, Resource::Disk].into_iter();
-        resources.find_map(|it| self.check_room(shard, node, it, self.size(shard)))
+        resources.find_map(|it| self.check_room(shard, node, it, size))
     }
 
     fn check_room(

@@ -128,6 +128,16 @@ fn a_full_node_can_be_replaced_by_an_equal_one_but_not_split() {
 }
 
 #[test]
+fn a_split_needs_disk_space_for_the_copy_and_for_its_snapshot() {
+    let mut view = cluster(&[""; 3], 1, &[1, 2, 3]);
+    view.shard(0).size.disk = 100;
+    view.node(1).limits.disk = 250;
+    assert_eq!(check_split(&view).unwrap_err().reason(), "NO_ROOM");
+    view.node(1).limits.disk = 350;
+    assert!(check_split(&view).is_ok());
+}
+
+#[test]
 fn replicas_are_spread_over_zones() {
     let (after, _) = balance(&cluster(&["a", "a", "b", "c"], 4, &[1, 2, 3]));
     assert!(after.shards.values().all(|shard| after.majority_zone(&shard.replicas).is_none()));
