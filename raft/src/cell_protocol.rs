@@ -112,6 +112,9 @@ pub(crate) enum CellRequest {
     CheckConfirmed([u8; 16]),
     /// Makes a node of the cluster with this id create empty replicas of these groups.
     CreateReplicas([u8; 16], Vec<GroupId>),
+    /// Makes a node of the cluster with this id give these groups this generation. The answer has the
+    /// groups that may still have a lower one.
+    RaiseGeneration([u8; 16], u8, Vec<GroupId>),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -248,10 +251,11 @@ impl CellRequest {
             Self::CheckConfirmed(cluster) => out.put_slice(&[&[9], &cluster[..]].concat()),
             Self::CreateReplicas(cluster, groups) => {
                 out.put_slice(&[&[10], &cluster[..]].concat());
-                put_count(&mut out, groups.len());
-                for id in groups {
-                    out.put_u32_le(*id);
-                }
+                put_groups(&mut out, groups);
+            }
+            Self::RaiseGeneration(cluster, generation, groups) => {
+                out.put_slice(&[&[12], &cluster[..], &[*generation]].concat());
+                put_groups(&mut out, groups);
             }
         }
         out.freeze()
@@ -275,10 +279,31 @@ impl CellRequest {
             9 => Self::CheckConfirmed(reader.array()?),
             10 => Self::CreateReplicas(reader.array()?, reader.list(4, ByteReader::u32)?),
             11 => Self::Copy(reader.u32()?, CopyPart::Time),
+            12 => Self::RaiseGeneration(
+                reader.array()?,
+                reader.u8()?,
+                reader.list(4, ByteReader::u32)?,
+            ),
             tag => return Err(DecodeError::Tag { what: "request of a cell", tag, at }),
         };
         reader.expect_end().map(|()| (request, is_forwarded))
     }
+}
+
+fn put_groups(out: &mut BytesMut, groups: &[GroupId]) {
+    put_count(out, groups.len());
+    for id in groups {
+        out.put_u32_le(*id);
+    }
+}
+
+/// The body of an answer that names shards or groups.
+pub(crate) fn encode_numbers(numbers: Vec<u32>) -> Bytes {
+    numbers.into_iter().flat_map(u32::to_le_bytes).collect()
+}
+
+pub(crate) fn decode_numbers(body: &[u8]) -> Vec<u32> {
+    body.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect()
 }
 
 pub(crate) fn encode_response(response: &Result<Bytes, CellError>) -> Bytes {
@@ -312,7 +337,7 @@ mod tests {
         let offset = &[3, 0, 0, 0, 0, 0, 0, 0][..];
         let remove = CellChange::Remove { names: vec!["b".into()], force: true };
         let removal = [2, 7, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 1, 0, b'b', 4, 0, 0, 0];
-        let golden: [(CellRequest, &[&[u8]]); 11] = [
+        let golden: [(CellRequest, &[&[u8]]); 12] = [
             (CellRequest::Report(None), &[&[1, 0]]),
             (CellRequest::Change(remove, 4), &[&removal]),
             (CellRequest::CheckEmpty, &[&[3]]),
@@ -324,6 +349,10 @@ mod tests {
             (CellRequest::CheckConfirmed(id), &[&[9], &id]),
             (CellRequest::CreateReplicas(id, vec![258]), &[&[10], &id, &[1, 0, 0, 0], group]),
             (CellRequest::Copy(258, CopyPart::Time), &[&[11], group]),
+            (
+                CellRequest::RaiseGeneration(id, 5, vec![258]),
+                &[&[12], &id, &[5, 1, 0, 0, 0], group],
+            ),
         ];
         for (request, fields) in golden {
             let bytes = Bytes::from([&[1, 1][..], &fields.concat()].concat());

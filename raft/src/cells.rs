@@ -18,12 +18,14 @@
 //! | `exchange` | the task of the meta group's leader |
 //! | `confirmation` | keeps a cell that has been down from serving before it has asked the others |
 //! | `changes`, `resume`, `removal` | what operators ask for |
+//! | `generations` | raises the generation of a restored cell's groups |
 //! | `lost_shards` | starts the shards empty whose data no cell has |
 //! | `service` | answers requests |
 
 mod changes;
 mod confirmation;
 mod exchange;
+mod generations;
 mod lost_shards;
 mod map;
 mod removal;

@@ -6,11 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use switchboard_engine::{
-    CellId, CellInfo, CellMap, CellPhase, Command, Init, ShardRange, SplitCommand,
-};
+use switchboard_engine::{CellId, CellInfo, CellMap, CellPhase, Command, ShardRange, SplitCommand};
 
 use super::changes::check_serving;
+use super::generations;
 use super::lost_shards::{LostShards, end_orphaned_arrival};
 use super::map::ReplicatedMap;
 use super::reports::CellReporter;
@@ -18,7 +17,7 @@ use super::rules::{MapDraft, first_version_of, merge_cells, speaks_for_its_cell}
 use crate::cell_client::cluster_at;
 use crate::cell_protocol::CellError::{self, Busy, Refused};
 use crate::cell_protocol::CellReport;
-use crate::local_node::GroupTable;
+use crate::local_node::{GroupTable, LocalNode};
 use crate::planted_bugs;
 use crate::tasks::join_all;
 
@@ -27,6 +26,7 @@ const RESUME_HELP: &str = "See `switchboard cell resume --help`";
 
 /// Brings the map of a cell up to date, on the leader of the meta group.
 pub(super) struct CellResumption<'a> {
+    local: &'a LocalNode,
     groups: &'a GroupTable,
     map: &'a ReplicatedMap,
     reporter: &'a CellReporter,
@@ -43,12 +43,13 @@ struct CellSurvey {
 
 impl<'a> CellResumption<'a> {
     pub(super) fn new(
+        local: &'a LocalNode,
         groups: &'a GroupTable,
         map: &'a ReplicatedMap,
         reporter: &'a CellReporter,
         lost_shards: LostShards<'a>,
     ) -> Self {
-        Self { groups, map, reporter, lost_shards }
+        Self { local, groups, map, reporter, lost_shards }
     }
 
     /// Returns the shards that start empty.
@@ -180,17 +181,8 @@ impl<'a> CellResumption<'a> {
         reports: &[CellReport],
     ) -> Result<u8, CellError> {
         let generation = self.lost_shards.raise_generation(&list_hosts(map, reports)).await?;
-        for id in map.shards.iter().filter_map(|it| it.group) {
-            let group = self.groups.get(id);
-            let group =
-                group.ok_or_else(|| Busy("the restored node must lead all groups".to_owned()))?;
-            if group.shard().last_position().generation() < generation {
-                // An initialized shard takes only the generation from this command.
-                let init = Init { generation, dedup_key: [0; 16], rules: group.shard().rules() };
-                let replies = group.propose(vec![Command::Init(init)]);
-                replies.map_err(CellError::unavailable)?.await.map_err(CellError::unavailable)?;
-            }
-        }
+        let ids = Vec::from_iter(map.shards.iter().filter_map(|it| it.group));
+        generations::raise_on_all_nodes(self.local, self.groups, &ids, generation).await?;
         Ok(generation)
     }
 

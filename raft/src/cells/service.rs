@@ -18,6 +18,7 @@ use tokio::sync::Mutex;
 
 use super::{
     changes::{CellEditor, check_serving, find_cell},
+    generations,
     lost_shards::LostShards,
     map::{ReplicatedMap, format_too_old},
     removal::{CellRemoval, find_heir},
@@ -29,7 +30,7 @@ use crate::{
     cell_protocol::{
         CellChange,
         CellError::{self, Refused},
-        CellReport, CellRequest, encode_response,
+        CellReport, CellRequest, decode_numbers, encode_numbers, encode_response,
     },
     hand_over::{CopySource, HandOverMonitor},
     limits::CELL_DEVICE_URLS_MAX,
@@ -127,7 +128,7 @@ impl CellService {
                 Some(cell) => self.client.call(cell, &request, CELL_CHANGE_WAIT_MAX).await?,
                 None => self.answer(request, false).await?,
             };
-            Ok(shards.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect())
+            Ok(decode_numbers(&shards))
         })
     }
 
@@ -154,7 +155,8 @@ impl CellService {
             }
             if let CellRequest::Leave(id)
             | CellRequest::CheckConfirmed(id)
-            | CellRequest::CreateReplicas(id, _) = &request
+            | CellRequest::CreateReplicas(id, _)
+            | CellRequest::RaiseGeneration(id, ..) = &request
                 && self
                     .groups
                     .read_meta(|meta| meta.cluster().is_none_or(|it| it.cluster_id != *id))
@@ -196,6 +198,10 @@ impl CellService {
                 }
                 CellRequest::CreateReplicas(_, ids) => {
                     self.lost_shards().create_replicas(&ids).await.map(|()| Bytes::new())
+                }
+                CellRequest::RaiseGeneration(_, generation, ids) => {
+                    let raising = generations::raise_on_this_node(&self.groups, &ids, generation);
+                    Ok(encode_numbers(raising.await))
                 }
                 CellRequest::Inventory => {
                     let has_replicas =
@@ -244,18 +250,19 @@ impl CellService {
             }
             CellChange::Resume { ref name, ref address, force } => {
                 let resumption = CellResumption::new(
+                    &self.local,
                     &self.groups,
                     &self.map,
                     &self.reporter,
                     self.lost_shards(),
                 );
                 let recovery = Box::pin(resumption.run(name, address, force));
-                return self.recovery_lock.run(&change, recovery).await.map(encode_shards);
+                return self.recovery_lock.run(&change, recovery).await.map(encode_numbers);
             }
             CellChange::Remove { ref names, force } => {
                 let removal = self.removal();
                 let recovery = Box::pin(removal.run(names, force));
-                return self.recovery_lock.run(&change, recovery).await.map(encode_shards);
+                return self.recovery_lock.run(&change, recovery).await.map(encode_numbers);
             }
             CellChange::Set { device_urls, .. } => {
                 self.map
@@ -295,10 +302,6 @@ fn find_decider(map: &CellMap, change: &CellChange, shards: u32) -> Result<CellI
 fn find_range(shard: u32, shards: u32) -> Result<ShardRange, CellError> {
     ShardRange::new(shard, shards)
         .ok_or_else(|| Refused(format!("there is no shard {shard}: the cells have {shards}")))
-}
-
-fn encode_shards(shards: Vec<u32>) -> Bytes {
-    shards.into_iter().flat_map(u32::to_le_bytes).collect()
 }
 
 fn check_change(change: &CellChange) -> Result<(), CellError> {

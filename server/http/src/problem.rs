@@ -1,7 +1,7 @@
 //! Errors of the HTTP API, in the format of RFC 9457.
 //!
-//! `reason` has the same values as in gRPC errors. `type` is a link to the reason in the API's
-//! documentation.
+//! `reason` has the same values as in gRPC errors. `type` is the address of the OpenAPI document,
+//! with the reason as its fragment.
 
 use std::time::Duration;
 

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use serde_json::Value;
+use switchboard_engine::Position;
 use switchboard_harness::{TestProcess, free_addresses, parse_json, wait_until};
 
 use crate::last_copies::{read_files, salvage};
@@ -74,10 +75,14 @@ impl RestoredDirectories {
         self.out.join(format!("node-{id}"))
     }
 
-    fn start(&self) -> Vec<TestProcess> {
+    fn spawn(&self) -> Vec<TestProcess> {
         let start =
             |(id, address): (usize, &SocketAddr)| spawn(node_command(id, &self.data(id), *address));
-        let mut nodes = Vec::from_iter((1..).zip(&self.addresses).map(start));
+        Vec::from_iter((1..).zip(&self.addresses).map(start))
+    }
+
+    fn start(&self) -> Vec<TestProcess> {
+        let mut nodes = self.spawn();
         for node in &mut nodes {
             node.wait_ready().unwrap();
         }
@@ -122,6 +127,42 @@ fn restored_nodes_start_as_a_whole_cluster_that_outlasts_a_zone() {
     ask(&nodes[2], "node drain 3 --wait");
     ask(&added, "shard compare");
     assert_eq!(ask(&added, "value get ann"), "new");
+}
+
+#[test]
+fn a_cell_resumes_on_more_nodes_than_a_shard_has_replicas_also_a_second_time() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut first = start_single_store(&dir.path().join("first"), &["--shards", "4"]);
+    let mut lost = start_single_store(&dir.path().join("lost"), &[]);
+    first.wait_ready().unwrap();
+    lost.wait_ready().unwrap();
+    ask(&first, "cell init --name a");
+    ask(&first, &format!("cell add --name b --cell-store {}", lost.arg("--listen")));
+    for shard in 0..4 {
+        ask(&first, &format!("cell move --shard {shard} --to b"));
+    }
+    for key in KEYS {
+        ask(&first, &format!("value put {key} {key}"));
+    }
+    let file = dir.path().join("backup.sbb");
+    ask(&lost, &format!("backup create {}", file.display()));
+    lost.kill().unwrap();
+
+    // The second attempt begins with the generation of the first, which each shard has to leave.
+    let mut last_generation = 0;
+    for attempt in ["first-attempt", "second-attempt"] {
+        let nodes = RestoredDirectories::create(&file, dir.path().join(attempt), 4, "").spawn();
+        ask(&nodes[0], "cell resume --name b");
+        let mut generations = Vec::new();
+        for key in KEYS {
+            assert_eq!(ask(&first, &format!("value get {key}")), key);
+            let stored = ask_json(&first, &format!("value put {key} new"));
+            let version = stored["version"].as_u64().unwrap();
+            generations.push(Position::clamped(version).generation());
+        }
+        assert!(generations.iter().all(|it| *it > last_generation), "{generations:?}");
+        last_generation = generations.into_iter().max().unwrap();
+    }
 }
 
 #[test]
