@@ -233,7 +233,9 @@ fn catch_up(
     let own = draft.map.own;
     let is_restored = draft.map.phase == CellPhase::Restored;
     if is_restored {
-        if draft.meta.split().is_some() {
+        // Only the groups in `before` have got the generation.
+        let has_new_groups = draft.map.shards.len() != before.shards.len();
+        if draft.meta.split().is_some() || has_new_groups {
             return Err(Busy("the shards are being split as in the other cells".to_owned()));
         }
         draft.map.phase = CellPhase::Serving;
@@ -264,4 +266,26 @@ fn catch_up(
     draft.release_groups();
     reports.iter().for_each(|report| _ = draft.absorb(report));
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use switchboard_engine::{MetaState, ShardOwner};
+
+    use super::*;
+
+    #[test]
+    fn a_resume_starts_again_if_a_split_has_ended_meanwhile() {
+        let mut before = CellMap::default();
+        before.phase = CellPhase::Restored;
+        before.cells.push(CellInfo::default());
+        before.shards.push(ShardOwner::default());
+        let mut after_split = before.clone();
+        after_split.shards.push(ShardOwner::default());
+        let mut draft =
+            MapDraft { meta: &MetaState::default(), map: after_split, nodes: Vec::new() };
+
+        assert!(matches!(catch_up(&mut draft, &before, &[], 17), Err(Busy(_))));
+        assert_eq!(draft.map.phase, CellPhase::Restored);
+    }
 }
