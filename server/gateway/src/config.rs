@@ -337,7 +337,7 @@ settings! {
         pub read_receipts: u64 = 36_000,
         /// Users to whom a user may write for the first time in an hour.
         pub new_recipients: u64 = 3_600,
-        /// Keys of other devices that a user may claim in an hour.
+        /// How many one-time keys of other users a user may request in an hour.
         pub key_claims: u64 = 10_000,
         /// Bytes of keys and lists of devices that a user may publish in an hour.
         pub key_bytes: u64 = 8 << 20,
