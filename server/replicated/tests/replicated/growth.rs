@@ -123,8 +123,8 @@ async fn copies_that_share_a_store_take_its_latest_state_once() {
     let waiting = tokio::spawn(ReplicatedStore::start(sharing(2)));
     wait_until("copy 2 imports", async || copies.dir(2).join("store-import").exists()).await;
     Store::open(store_dir(&copies, 1), Options::default()).unwrap_err();
-    let [one, three] = start_all([1, 3].map(sharing)).await;
-    let two = waiting.await.unwrap().unwrap();
+    let two = async { waiting.await.unwrap().unwrap() };
+    let (two, [one, three]) = tokio::join!(two, start_all([1, 3].map(sharing)));
     one.close().await.unwrap();
     assert_eq!(read(&two, "login").await.as_deref(), Some("after the attempt"));
     close_all([two, three]).await;
