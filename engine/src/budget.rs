@@ -22,8 +22,8 @@
 //! - It is a checkpoint, and writes outrun it.
 //! - It computes a hash for an operator's comparison of replicas.
 //!
-//! Outside these cases, a scrub and the freeing of files pause as under full load, even without
-//! clients.
+//! A scrub and the freeing of files pause as under full load, even if no client is active. The cases
+//! above end these pauses too.
 //!
 //! Only segments of the log are reused. Other files are freed in small pieces, which delays syncs
 //! little, even on a mount with `discard`. A file that is kept for reuse would still hold erased

@@ -112,8 +112,8 @@ pub(crate) enum CellRequest {
     CheckConfirmed([u8; 16]),
     /// Makes a node of the cluster with this id create empty replicas of these groups.
     CreateReplicas([u8; 16], Vec<GroupId>),
-    /// Makes a node of the cluster with this id give these groups this generation. The answer has the
-    /// groups that may still have a lower one.
+    /// Has the id of the receiver's cluster, a generation, and the groups that must reach it. The
+    /// answer lists the groups whose generation may still be lower.
     RaiseGeneration([u8; 16], u8, Vec<GroupId>),
 }
 
@@ -297,12 +297,12 @@ fn put_groups(out: &mut BytesMut, groups: &[GroupId]) {
     }
 }
 
-/// The body of an answer that names shards or groups.
-pub(crate) fn encode_numbers(numbers: Vec<u32>) -> Bytes {
-    numbers.into_iter().flat_map(u32::to_le_bytes).collect()
+/// Encodes the ids of shards or groups as the body of an answer.
+pub(crate) fn encode_ids(ids: Vec<u32>) -> Bytes {
+    ids.into_iter().flat_map(u32::to_le_bytes).collect()
 }
 
-pub(crate) fn decode_numbers(body: &[u8]) -> Vec<u32> {
+pub(crate) fn decode_ids(body: &[u8]) -> Vec<u32> {
     body.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect()
 }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use switchboard_engine::{Command, GroupId, Init};
 
 use crate::cell_client::call_address;
-use crate::cell_protocol::{CellError, CellRequest, decode_numbers};
+use crate::cell_protocol::{CellError, CellRequest, decode_ids};
 use crate::group::Group;
 use crate::limits::CELL_REPORT_WAIT_MAX;
 use crate::local_node::{GroupTable, LocalNode};
@@ -33,7 +33,7 @@ pub(super) async fn raise_on_all_nodes(
     // A node that is down does no harm, as long as each group has a leader.
     let answers: Vec<Bytes> = join_all(calls).await.into_iter().flatten().collect();
     for answer in &answers {
-        let remaining_there = decode_numbers(answer);
+        let remaining_there = decode_ids(answer);
         remaining.retain(|id| remaining_there.contains(id));
     }
     match remaining.first() {
@@ -67,7 +67,7 @@ async fn raise_group(group: &Group, generation: u8) -> bool {
     if !group.is_leader() {
         return false;
     }
-    // An initialized shard takes only the generation from this command.
+    // The shard is initialized already, so it ignores all fields of `Init` but the generation.
     let init = Init { generation, dedup_key: [0; 16], rules: group.shard().rules() };
     match group.propose(vec![Command::Init(init)]) {
         Ok(replies) => replies.await.is_ok(),

@@ -233,7 +233,7 @@ fn catch_up(
     let own = draft.map.own;
     let is_restored = draft.map.phase == CellPhase::Restored;
     if is_restored {
-        // Only the groups in `before` have got the generation.
+        // A split since `before` has made groups whose generation was not raised.
         let has_new_groups = draft.map.shards.len() != before.shards.len();
         if draft.meta.split().is_some() || has_new_groups {
             return Err(Busy("the shards are being split as in the other cells".to_owned()));

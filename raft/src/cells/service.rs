@@ -30,7 +30,7 @@ use crate::{
     cell_protocol::{
         CellChange,
         CellError::{self, Refused},
-        CellReport, CellRequest, decode_numbers, encode_numbers, encode_response,
+        CellReport, CellRequest, decode_ids, encode_ids, encode_response,
     },
     hand_over::{CopySource, HandOverMonitor},
     limits::CELL_DEVICE_URLS_MAX,
@@ -128,7 +128,7 @@ impl CellService {
                 Some(cell) => self.client.call(cell, &request, CELL_CHANGE_WAIT_MAX).await?,
                 None => self.answer(request, false).await?,
             };
-            Ok(decode_numbers(&shards))
+            Ok(decode_ids(&shards))
         })
     }
 
@@ -201,7 +201,7 @@ impl CellService {
                 }
                 CellRequest::RaiseGeneration(_, generation, ids) => {
                     let raising = generations::raise_on_this_node(&self.groups, &ids, generation);
-                    Ok(encode_numbers(raising.await))
+                    Ok(encode_ids(raising.await))
                 }
                 CellRequest::Inventory => {
                     let has_replicas =
@@ -257,12 +257,12 @@ impl CellService {
                     self.lost_shards(),
                 );
                 let recovery = Box::pin(resumption.run(name, address, force));
-                return self.recovery_lock.run(&change, recovery).await.map(encode_numbers);
+                return self.recovery_lock.run(&change, recovery).await.map(encode_ids);
             }
             CellChange::Remove { ref names, force } => {
                 let removal = self.removal();
                 let recovery = Box::pin(removal.run(names, force));
-                return self.recovery_lock.run(&change, recovery).await.map(encode_numbers);
+                return self.recovery_lock.run(&change, recovery).await.map(encode_ids);
             }
             CellChange::Set { device_urls, .. } => {
                 self.map

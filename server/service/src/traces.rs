@@ -11,7 +11,7 @@
 //! A span has only ids, times and constant strings, so it cannot contain a user id or a body.
 //!
 //! A device can choose an id that is always traced, so each process limits its spans per second.
-//! Traces are flat, and cannot continue a trace of the application.
+//! Spans are not nested, and they cannot be part of a trace that the application has begun.
 //!
 //! Rejected alternatives:
 //! - A trace context in the headers of a call. It could not follow one message, because messages

@@ -105,7 +105,7 @@ impl StoreStartError {
 
     /// Whether the data has a format that this release cannot read.
     #[must_use]
-    pub fn is_of_another_release(&self) -> bool {
+    pub fn has_unsupported_format(&self) -> bool {
         matches!(
             self,
             Self::Open(

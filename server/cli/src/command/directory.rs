@@ -150,7 +150,7 @@ fn start_logging() -> Result<(), CommandError> {
 }
 
 struct StopTokens {
-    /// Cancelled by a signal, and together with `parent_death`.
+    /// Cancelled when a signal arrives, or when the parent process dies.
     stop: CancellationToken,
     parent_death: CancellationToken,
 }

@@ -90,7 +90,7 @@ pub(super) async fn start_store(
                 "use --node-id to pass the id of the node that owns the data, or choose another \
                  directory with --data",
             ),
-            error if error.is_of_another_release() => command_error.with_help(format!(
+            error if error.has_unsupported_format() => command_error.with_help(format!(
                 "{data} is not damaged: start the release that has last written it, or a later one"
             )),
             error if lacks_descriptors(&error) => command_error.with_help(

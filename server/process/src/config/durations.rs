@@ -119,7 +119,7 @@ pub(super) fn resolve_durations(values: &mut Dict) {
     }
 }
 
-/// Says what is wrong with a text that stands in place of a duration.
+/// Returns why the text in `value` is not a valid duration. `None` if `key` takes no duration.
 pub(super) fn explain_wrong_duration(key: &str, value: &Value) -> Option<String> {
     let text = super::environment::unquote(value.as_str()?);
     let reason = TimeUnit::of_key(key)?.parse_whole::<u64>(text).err()?;

@@ -105,7 +105,7 @@ async fn the_format_is_raised_only_when_every_node_reads_it() {
         Err(StoreStartError::Open(NodeOpenError::Format { active: 2, formats: OLD }))
     );
     assert!(is_refused, "{restarted:?}");
-    assert!(restarted.is_err_and(|error| error.is_of_another_release()));
+    assert!(restarted.is_err_and(|error| error.has_unsupported_format()));
     nodes.shutdown().await;
 }
 
