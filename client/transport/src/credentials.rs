@@ -83,8 +83,8 @@ impl Credentials {
         Some((settings.certificate.clone(), settings.authorities.clone()))
     }
 
-    pub(crate) fn connector(&self) -> Option<TlsConnector> {
-        self.0.as_ref().map(|files| TlsConnector::new(files.clone()))
+    pub(crate) fn connector(&self, tcp: &HttpConnector) -> Option<TlsConnector> {
+        self.0.as_ref().map(|files| TlsConnector { tcp: tcp.clone(), files: files.clone() })
     }
 }
 
@@ -104,14 +104,6 @@ type BoxError = Box<dyn Error + Send + Sync>;
 pub(crate) struct TlsConnector {
     tcp: HttpConnector,
     files: Arc<TlsFiles>,
-}
-
-impl TlsConnector {
-    fn new(files: Arc<TlsFiles>) -> Self {
-        let mut tcp = HttpConnector::new();
-        tcp.set_nodelay(true);
-        Self { tcp, files }
-    }
 }
 
 impl Service<Uri> for TlsConnector {

@@ -8,7 +8,7 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use hyper_util::rt::TokioIo;
+use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioIo};
 use tokio::{
     io::{DuplexStream, duplex},
     sync::mpsc,
@@ -18,7 +18,10 @@ use tonic::{
     transport::{Channel, Error, Uri},
 };
 
-use crate::Credentials;
+use crate::{
+    Credentials,
+    connector::{ConnectFailure, TimedConnector},
+};
 
 /// Maximum number of bytes that wait in each direction of a pipe.
 const PIPE_BYTES_MAX: usize = 256 * 1024;
@@ -40,6 +43,7 @@ pub struct KeepAlive {
 #[derive(Clone, Debug)]
 pub struct Endpoint {
     endpoint: tonic::transport::Endpoint,
+    connect_timeout: Duration,
     credentials: Credentials,
     pipe: Option<PipeConnector>,
 }
@@ -55,12 +59,10 @@ pub fn endpoint(
     credentials: &Credentials,
 ) -> Result<Endpoint, Error> {
     let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{address}"))?
-        .connect_timeout(connect_timeout)
-        .tcp_nodelay(true)
         .http2_keep_alive_interval(keep_alive.interval)
         .keep_alive_timeout(keep_alive.timeout)
         .keep_alive_while_idle(true);
-    Ok(Endpoint { endpoint, credentials: credentials.clone(), pipe: None })
+    Ok(Endpoint { endpoint, connect_timeout, credentials: credentials.clone(), pipe: None })
 }
 
 impl Endpoint {
@@ -99,23 +101,44 @@ impl Endpoint {
     /// Without the box, each crate that connects would compile the HTTP/2 client again.
     fn connect_boxed(&self) -> BoxFuture<'_, Result<Channel, Error>> {
         Box::pin(async {
-            match self.credentials.connector() {
-                Some(connector) => self.endpoint.connect_with_connector(connector).await,
-                None => self.endpoint.connect().await,
+            let endpoint = &self.endpoint;
+            let tcp = self.tcp_connector();
+            match self.credentials.connector(&tcp) {
+                Some(tls) => endpoint.connect_with_connector(self.limit_time(tls, None)).await,
+                None => endpoint.connect_with_connector(self.limit_time(tcp, None)).await,
             }
         })
     }
 
-    /// Returns a channel that connects at its first use, and again after a failure.
+    /// Returns a channel that connects at its first use, and again after a failure. For concurrent
+    /// calls, use a [`SharedConnection`](crate::SharedConnection).
     #[must_use]
     pub fn connect_lazy(&self) -> Channel {
-        if let Some(pipe) = &self.pipe {
-            return self.endpoint.connect_with_connector_lazy(pipe.clone());
+        self.build_lazy_channel(None)
+    }
+
+    pub(crate) fn build_lazy_channel(&self, failure: Option<ConnectFailure>) -> Channel {
+        let endpoint = &self.endpoint;
+        if let Some(pipe) = self.pipe.clone() {
+            return endpoint.connect_with_connector_lazy(self.limit_time(pipe, failure));
         }
-        match self.credentials.connector() {
-            Some(connector) => self.endpoint.connect_with_connector_lazy(connector),
-            None => self.endpoint.connect_lazy(),
+        let tcp = self.tcp_connector();
+        match self.credentials.connector(&tcp) {
+            Some(tls) => endpoint.connect_with_connector_lazy(self.limit_time(tls, failure)),
+            None => endpoint.connect_with_connector_lazy(self.limit_time(tcp, failure)),
         }
+    }
+
+    fn tcp_connector(&self) -> HttpConnector {
+        let mut tcp = HttpConnector::new();
+        tcp.set_nodelay(true);
+        // The addresses of a host name share this time, so a silent one does not hide the others.
+        tcp.set_connect_timeout(Some(self.connect_timeout));
+        tcp
+    }
+
+    fn limit_time<C>(&self, inner: C, failure: Option<ConnectFailure>) -> TimedConnector<C> {
+        TimedConnector { inner, time_max: self.connect_timeout, failure }
     }
 }
 

@@ -3,6 +3,7 @@
 //! | item | purpose |
 //! |---|---|
 //! | [`endpoint`] | a connection that notices when the other process stops answering |
+//! | [`SharedConnection`] | a connection whose failed connect fails all waiting calls |
 //! | [`Credentials`] | certificates with which two processes prove who they are |
 //! | [`RequestSource`] | the requests of a long-lived stream, made when the transport can write |
 //! | [`open_stream`], [`for_each_response`] | the responses of a stream |
@@ -18,11 +19,13 @@
 
 #![forbid(unsafe_code)]
 
+mod connector;
 mod credentials;
 mod endpoint;
 mod in_process_network;
 mod inbound_streams;
 mod retries;
+mod shared_connection;
 mod streams;
 mod text_file;
 
@@ -38,6 +41,7 @@ pub use in_process_network::{
 pub use inbound_streams::{InboundStream, InboundStreams};
 pub use retries::was_never_sent;
 pub use retries::{Backoff, PooledRequestId, RequestIdPool};
+pub use shared_connection::SharedConnection;
 pub use streams::{
     RequestQueue, RequestSource, RequestStream, StreamService, for_each_response, open_stream,
     pass_on_responses, run_until_ended,

@@ -21,7 +21,7 @@ use switchboard_api::v1::{
 use switchboard_engine::GatewayKind;
 use switchboard_node::Replicas;
 use switchboard_service::Shutdown;
-use switchboard_transport::{Credentials, KeepAlive, endpoint};
+use switchboard_transport::{Credentials, KeepAlive, SharedConnection, endpoint};
 use tokio::{sync::mpsc, time::timeout};
 use tonic::{Status, transport::Channel};
 
@@ -34,8 +34,8 @@ const ANNOUNCEMENTS_PER_REQUEST_MAX: usize = 256;
 pub struct ChatProcesses {
     replicas: Arc<Replicas>,
     credentials: Credentials,
-    /// gRPC channels by address. The lock is held for one look-up or change.
-    channels: Mutex<HashMap<String, Channel>>,
+    /// Connections by address. The lock is held for one look-up or change.
+    connections: Mutex<HashMap<String, SharedConnection>>,
     next_process: AtomicUsize,
     announcements: mpsc::Sender<StoredMessage>,
 }
@@ -50,7 +50,7 @@ impl ChatProcesses {
         let chats = Arc::new(Self {
             replicas: replicas.clone(),
             credentials: credentials.clone(),
-            channels: Mutex::default(),
+            connections: Mutex::default(),
             next_process: AtomicUsize::new(0),
             announcements,
         });
@@ -150,13 +150,13 @@ impl ChatProcesses {
             let live = meta.gateways().filter(|chat| chat.kind == GatewayKind::Chat && chat.live);
             live.map(|chat| (chat.incarnation, chat.address.clone())).collect()
         });
-        self.channels.lock().retain(|address, _| live.iter().any(|(_, live)| live == address));
+        self.connections.lock().retain(|address, _| live.iter().any(|(_, live)| live == address));
         live
     }
 
     fn get_or_open_channel(&self, address: &str) -> Result<Channel, Status> {
-        if let Some(channel) = self.channels.lock().get(address) {
-            return Ok(channel.clone());
+        if let Some(connection) = self.connections.lock().get(address) {
+            return Ok(connection.channel());
         }
         let interval = limits::PEER_PING_INTERVAL;
         let timeout = limits::PEER_PING_TIMEOUT;
@@ -164,8 +164,9 @@ impl ChatProcesses {
         let endpoint =
             endpoint(address, limits::PEER_CONNECT_TIMEOUT, keep_alive, &self.credentials)
                 .map_err(|error| Status::unavailable(error.to_string()))?;
-        let channel = endpoint.connect_lazy();
-        self.channels.lock().insert(address.to_owned(), channel.clone());
+        let connection = SharedConnection::new(endpoint);
+        let channel = connection.channel();
+        self.connections.lock().insert(address.to_owned(), connection);
         Ok(channel)
     }
 }

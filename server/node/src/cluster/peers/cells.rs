@@ -20,6 +20,7 @@ use switchboard_api::{
 };
 use switchboard_engine::{CellId, CellInfo, CellMap};
 use switchboard_raft::NodeId;
+use switchboard_transport::SharedConnection;
 use tokio::time::Instant;
 use tokio_util::sync::DropGuard;
 use tonic::transport::Channel;
@@ -46,7 +47,7 @@ pub(crate) fn node_of_cell(cell: CellId) -> NodeId {
 pub(super) struct CellConnections {
     links: RwLock<BTreeMap<NodeId, Arc<CellLinks>>>,
     /// For reports and copies, by address.
-    channels: Mutex<HashMap<String, Channel>>,
+    channels: Mutex<HashMap<String, SharedConnection>>,
 }
 
 pub(super) struct CellLinks {
@@ -168,13 +169,13 @@ impl PeerNodes {
 
     fn find_or_open_channel(&self, address: &str) -> io::Result<Channel> {
         let mut channels = self.cells.channels.lock();
-        if let Some(channel) = channels.get(address) {
-            return Ok(channel.clone());
+        if let Some(connection) = channels.get(address) {
+            return Ok(connection.channel());
         }
         if channels.len() >= CELL_CHANNELS_MAX {
             channels.clear();
         }
         let endpoint = self.cell_target(address, [0; 16]).endpoint().map_err(io::Error::other)?;
-        Ok(channels.entry(address.to_owned()).or_insert(endpoint.connect_lazy()).clone())
+        Ok(channels.entry(address.to_owned()).or_insert(SharedConnection::new(endpoint)).channel())
     }
 }
