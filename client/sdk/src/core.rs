@@ -1,6 +1,8 @@
 //! The state that all clones of a client share.
 
+mod attempt;
 mod calls;
+mod outgoing_call;
 mod shard_map;
 
 use std::{
@@ -20,14 +22,17 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-pub(crate) use self::calls::{
-    AnyResponse, CallTarget, OutgoingCall, RetryBudget, RetryPolicy, UnaryMethod,
-};
 use self::shard_map::ShardMapWatcher;
+pub(crate) use self::{
+    attempt::CallTarget,
+    outgoing_call::{AnyResponse, OutgoingCall, UnaryMethod},
+};
 use crate::{
     Alarms, ClientOptions, Error, Lane, PerLane, error,
     limits::{ATTEMPT_MIN, ATTEMPTS_PER_DEADLINE},
     nodes::{NodeClient, ShardRoutes},
+    observed_health::ObservedHealth,
+    retries::RetryBudget,
 };
 
 pub(crate) struct ClientCore {
@@ -64,13 +69,8 @@ impl ClientCore {
         let mut seeds: Vec<Arc<NodeClient>> = Vec::new();
         for address in addresses {
             if !nodes.contains_key(address) {
-                let node = Arc::new(NodeClient::new(
-                    address,
-                    Lane::HOME,
-                    &options,
-                    refresh.clone(),
-                    &stop,
-                )?);
+                let health = ObservedHealth::new(address.clone(), refresh.clone());
+                let node = Arc::new(NodeClient::new(health, Lane::HOME, &options, &stop)?);
                 nodes.insert(address.clone(), node.clone());
                 seeds.push(node);
             }

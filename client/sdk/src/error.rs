@@ -67,9 +67,10 @@ impl From<switchboard_api::validate::ValidationError> for Error {
 /// The `reason` that this library gives to calls that reached no node.
 pub(crate) const NO_CONNECTION: &str = "NO_CONNECTION";
 
-/// The `reason` with which a node lets go of its clients.
-pub(crate) const OUT_OF_SERVICE: &str = "OUT_OF_SERVICE";
-pub(crate) const TOO_MANY_CONNECTIONS: &str = "TOO_MANY_CONNECTIONS";
+/// True if the node tells its clients to use another node.
+pub(crate) fn is_dismissal(status: &Status) -> bool {
+    matches!(reason(status).as_str(), "OUT_OF_SERVICE" | "TOO_MANY_CONNECTIONS")
+}
 
 /// The wait before a retry, if the server does not specify it.
 pub(crate) const RETRY_AFTER_DEFAULT: Duration = Duration::from_millis(50);

@@ -19,6 +19,7 @@
 //! - Every queue is bounded, and a call that finds it full fails with OVERLOADED.
 //! - The items of one call for one shard are stored in their order.
 //! - Requests for different cells share no batch, connection, queue or retry budget ([`Lane`]).
+//! - After a failure, a node gets no calls until it answers a probe, unless all nodes have failed.
 //! - A lease is counted from a time before its renewal was sent.
 
 #![forbid(unsafe_code)]
@@ -29,7 +30,6 @@ mod client;
 mod core;
 mod error;
 mod holding;
-mod item_retries;
 mod lane;
 mod limits;
 mod nodes;
@@ -38,6 +38,7 @@ mod options;
 mod queue;
 mod registration;
 mod remote_directory;
+mod retries;
 #[doc(hidden)]
 #[allow(missing_docs, reason = "only for the crates of this workspace")]
 pub mod session_calls;

@@ -32,9 +32,6 @@ pub(crate) const RETRY_SUCCESSES_PER_TOKEN: u32 = 10;
 /// new leader after some hundreds of milliseconds.
 pub(crate) const RESEND_PAUSE_MAX: Duration = Duration::from_millis(200);
 
-/// How long a node is avoided after a failure, while there are other nodes.
-pub(crate) const NODE_AVOIDED_FOR: Duration = Duration::from_millis(1000);
-
 /// Unary batches of one queue in flight.
 pub(crate) const UNARY_BATCHES_IN_FLIGHT_MAX: usize = 16;
 

@@ -1,5 +1,6 @@
 //! The store nodes: the connections to each, and which of them leads which shard.
 
+mod probes;
 mod routes;
 mod watch_connections;
 
@@ -22,10 +23,9 @@ use switchboard_api::{
         release_response,
     },
 };
-use switchboard_transport::{Backoff, Endpoint, InProcessNetwork, KeepAlive};
+use switchboard_transport::{Backoff, Endpoint, InProcessNetwork, KeepAlive, SharedConnection};
 use tokio::{
     runtime::{self, Handle},
-    sync::Notify,
     time::Instant,
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -33,7 +33,10 @@ use tonic::{client::Grpc, transport::Channel};
 
 #[cfg(test)]
 pub(crate) use self::routes::test_routes;
-use self::watch_connections::WatchConnections;
+use self::{
+    probes::{probe_while_avoided, send_probe},
+    watch_connections::WatchConnections,
+};
 pub(crate) use self::{
     routes::{OtherCell, ShardRoutes},
     watch_connections::WatchStream,
@@ -68,7 +71,7 @@ pub(crate) struct NodeClient {
     /// `Some` with [`ClientOptions::with_stream_per_runtime`].
     enqueue_by_runtime: Option<RuntimeQueues>,
     pub(crate) locate: StreamQueue<LocateCall>,
-    unary_calls: Channel,
+    unary_calls: Arc<SharedConnection>,
     pub(crate) watches: WatchConnections,
     local: InProcessNetwork,
     /// Started by the first call.
@@ -127,18 +130,19 @@ struct RuntimeQueues {
 }
 
 impl NodeClient {
-    /// `address` is `host:port`.
+    /// Fails if the address in `health` is not `host:port`.
     pub(crate) fn new(
-        address: &str,
+        health: ObservedHealth,
         lane: Lane,
         options: &ClientOptions,
-        refresh: Arc<Notify>,
         stop: &CancellationToken,
     ) -> Result<Self, Error> {
-        let endpoint = build_endpoint(address, options)?;
+        let endpoint = build_endpoint(health.address(), options)?;
         let stop = stop.child_token();
-        let health = Arc::new(ObservedHealth::new(address.to_owned(), refresh));
-        let streams = endpoint.connect_lazy();
+        let health = Arc::new(health);
+        let streams = Arc::new(SharedConnection::new(endpoint.clone()));
+        let unary_calls = Arc::new(SharedConnection::new(endpoint.clone()));
+        start_probes(health.clone(), unary_calls.clone(), options, &stop);
         let driver = DriverOptions {
             deadline: options.deadline,
             stall_timeout: options.stall_timeout,
@@ -160,7 +164,7 @@ impl NodeClient {
                 streams,
                 DriverOptions { local: InProcessNetwork::default(), ..driver },
             ),
-            unary_calls: endpoint.connect_lazy(),
+            unary_calls,
             watches: WatchConnections::new(endpoint),
             local: options.local.clone(),
             unary_queues: OnceLock::new(),
@@ -173,7 +177,10 @@ impl NodeClient {
         if let Some(RuntimeQueues { endpoint, driver, started }) = &self.enqueue_by_runtime
             && let Ok(runtime) = Handle::try_current()
         {
-            let start = || EnqueueCall::start_queue(endpoint.connect_lazy(), driver.clone());
+            let start = || {
+                let connection = Arc::new(SharedConnection::new(endpoint.clone()));
+                EnqueueCall::start_queue(connection, driver.clone())
+            };
             return started.lock().entry(runtime.id()).or_insert_with(start).clone();
         }
         self.enqueue.clone()
@@ -187,22 +194,35 @@ impl NodeClient {
 
     /// A client for any rpc.
     pub(crate) fn grpc(&self) -> Grpc<Channel> {
-        Grpc::new(self.unary_calls.clone()).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
+        Grpc::new(self.unary_calls.channel()).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
     }
 
     pub(crate) fn gateways(&self) -> GatewayServiceClient<Channel> {
-        GatewayServiceClient::new(self.unary_calls.clone())
+        GatewayServiceClient::new(self.unary_calls.channel())
             .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
     }
 
     pub(crate) fn gateway_events(&self) -> GatewayEventServiceClient<Channel> {
-        GatewayEventServiceClient::new(self.unary_calls.clone())
+        GatewayEventServiceClient::new(self.unary_calls.channel())
     }
 
     pub(crate) fn cluster(&self) -> ClusterServiceClient<Channel> {
-        ClusterServiceClient::new(self.unary_calls.clone())
+        ClusterServiceClient::new(self.unary_calls.channel())
             .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
     }
+}
+
+fn start_probes(
+    health: Arc<ObservedHealth>,
+    connection: Arc<SharedConnection>,
+    options: &ClientOptions,
+    stop: &CancellationToken,
+) {
+    let wait_max = options.connect_timeout.saturating_add(options.keep_alive_timeout);
+    let probing = async move {
+        probe_while_avoided(&health, || send_probe(&connection, wait_max)).await;
+    };
+    tokio::spawn(stop.clone().run_until_cancelled_owned(probing));
 }
 
 fn build_endpoint(address: &str, options: &ClientOptions) -> Result<Endpoint, Error> {

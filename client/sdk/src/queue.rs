@@ -116,9 +116,9 @@ where
 
     /// Also fails the batches that were not sent yet. Otherwise they would overtake earlier items that
     /// their callers send again.
-    fn fail_all(&self) {
+    fn fail_all(&self, error: &Error) {
         for callers in self.source.end_stream(BatchList::take_all) {
-            callers.answer(Err(error::no_answer()));
+            callers.answer(Err(error.clone()));
         }
     }
 
@@ -126,7 +126,7 @@ where
     fn close_on_drop(&self) -> impl Send + use<P, I, R> {
         scopeguard::guard(self.clone(), |queue| {
             queue.source.with_queue(BatchList::close);
-            queue.fail_all();
+            queue.fail_all(&error::no_answer());
         })
     }
 }

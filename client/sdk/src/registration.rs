@@ -42,11 +42,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use self::task::RegistrationTask;
-use crate::{
-    Client, Error,
-    core::{ClientCore, RetryPolicy},
-    nodes::NodeClient,
-};
+use crate::{Client, Error, core::ClientCore, nodes::NodeClient, retries::RetryPolicy};
 
 /// A deregistration delays the shutdown of the process, so it may take at most this long. If it
 /// fails, the lease expires later.

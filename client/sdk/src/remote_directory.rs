@@ -46,7 +46,7 @@ use self::{
     gateway::RemoteGateway,
     presence::RemotePresence,
 };
-use crate::{Client, Error, core::RetryPolicy::WhenSlow, error::check_answered};
+use crate::{Client, Error, error::check_answered, retries::RetryPolicy::WhenSlow};
 
 impl Client {
     /// The session directory and the offline queue, with the calls that an embedded and a replicated

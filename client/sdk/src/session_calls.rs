@@ -20,10 +20,10 @@ use crate::{
     Client, Error,
     batch::user_of,
     error::{self, check_answered},
-    item_retries::ItemRetries,
     limits::QUEUE_ITEMS_MAX,
     nodes::QueuedClaim,
     queue::{BatchTicket, CallSize, ItemResults},
+    retries::Retries,
 };
 
 /// The session of an unanswered claim is searched for at once, and again after this time.
@@ -163,7 +163,7 @@ impl SessionCalls {
                 Ok(value) => return Ok(value),
                 Err(error) => error,
             };
-            let retries = ItemRetries::without_deadline(&core.options);
+            let retries = Retries::without_deadline(&core.options);
             tokio::select! {
                 () = Box::pin(core.stopped()) => Err(error::runtime_ended()),
                 result = Box::pin(retries.repeat_after(error, attempt)) => result,

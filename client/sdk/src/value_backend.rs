@@ -18,8 +18,9 @@ use tokio_util::sync::DropGuard;
 
 use crate::{
     Error,
-    core::{CallTarget, ClientCore, OutgoingCall, RetryPolicy::WhenSlow},
+    core::{CallTarget, ClientCore, OutgoingCall},
     error,
+    retries::RetryPolicy::WhenSlow,
 };
 
 pub(crate) struct RemoteBackend {
@@ -61,9 +62,8 @@ impl RemoteBackend {
         let call = build_call(&command).ok_or_else(unknown_write)?;
         let first = command.value_writes().first().ok_or_else(unknown_write)?;
         let target = CallTarget::ShardLeader(first.key.routing_key());
-        let mut has_unanswered = false;
-        let response = self.core.repeat_call(WhenSlow, call, target, &mut has_unanswered).await;
-        let error = match response {
+        let outcome = self.core.call_for_outcome(WhenSlow, call, target).await;
+        let error = match outcome.result {
             Ok(response) => {
                 let mut response: v1::WriteValuesResponse = response.into_typed();
                 let result = response.results.pop().unwrap_or_default();
@@ -77,7 +77,9 @@ impl RemoteBackend {
             Err(error) => error,
         };
         Err(match error {
-            Error::Rejected { .. } | Error::Retryable { .. } if !has_unanswered => refusal(error),
+            Error::Rejected { .. } | Error::Retryable { .. } if !outcome.has_lost_attempt => {
+                refusal(error)
+            }
             Error::Rejected { message, .. }
             | Error::Retryable { message, .. }
             | Error::OutcomeUnknown { message } => {

@@ -92,6 +92,7 @@ async fn keep_watching_sessions(
                         return;
                     }
                     failures += 1;
+                    node.health.note_failure(&status);
                     debug!(node = node.health.address(), %status, "session watch ended");
                 }
             }
@@ -180,6 +181,7 @@ async fn keep_watching_processes(
             Ok(received) if received => backoff.reset(),
             Ok(_) => {}
             Err(status) => {
+                node.health.note_failure(&status);
                 debug!(node = node.health.address(), ?kind, %status, "gateway watch ended");
             }
         }

@@ -9,6 +9,7 @@
 
 use std::sync::Arc;
 
+use futures::TryFutureExt as _;
 use parking_lot::Mutex;
 use switchboard_api::v1::{
     ItemStatus, enqueue_request::Item, enqueue_response::Result as EnqueueResult,
@@ -16,19 +17,18 @@ use switchboard_api::v1::{
 use tokio::time::Instant;
 
 use crate::{
-    ClientOptions, Error,
-    core::RetryBudget,
-    error,
-    item_retries::{ItemRetries, ShardMapChanges},
+    ClientOptions, Error, error,
+    retries::{AttemptContext, FailedAttempt, Retries, RetryBudget, ShardMapChanges},
 };
 
 /// Sends items, and retries those that come back UNAVAILABLE until the deadline passes or the retry
-/// budget is spent.
+/// budget is spent. `has_failed_over` says whether a node was lost since the given time.
 pub(crate) async fn enqueue_with_retries<F>(
     items: Vec<Item>,
     options: &ClientOptions,
     budget: &Arc<RetryBudget>,
     shard_map: ShardMapChanges,
+    has_failed_over: impl Fn(Instant) -> bool,
     send: impl Fn(Vec<Item>) -> F,
 ) -> Result<Vec<EnqueueResult>, Error>
 where
@@ -37,12 +37,21 @@ where
     let called_at = Instant::now();
     let mut results = send(items.clone()).await?;
     if results.iter().any(is_unavailable) {
-        let retries = ItemRetries::until_deadline(options, called_at)
+        let retries = Retries::until_deadline(options, called_at)
             .within_budget(budget.clone())
             .woken_by(shard_map);
         let latest = Mutex::new(&mut results[..]);
-        let attempt = || send_again(&items, &latest, &send);
-        if retries.repeat_after(error::no_answer(), attempt).await.is_err() {
+        let note_failover = |failure, started| FailedAttempt {
+            has_failed_over: has_failed_over(started),
+            ..failure
+        };
+        let attempt = |next: AttemptContext| {
+            let started = Instant::now();
+            let sending = next.run_until_deadline(send_again(&items, &latest, &send));
+            sending.map_err(move |failure| note_failover(failure, started))
+        };
+        let failure = note_failover(error::no_answer().into(), called_at);
+        if retries.repeat(failure, attempt).await.result.is_err() {
             return Ok(results);
         }
     }
@@ -110,7 +119,8 @@ mod tests {
         let count = script[0].len() as u8;
         let map = watch::Sender::new(None).subscribe();
         let options = ClientOptions::default();
-        let results = enqueue_with_retries(new_items(count), &options, budget, map, send).await;
+        let results =
+            enqueue_with_retries(new_items(count), &options, budget, map, |_| false, send).await;
         let statuses = results.unwrap().iter().map(EnqueueResult::status).collect();
         (statuses, sent.into_inner())
     }
@@ -158,7 +168,9 @@ mod tests {
         };
         let options = ClientOptions::default();
         let budget = Arc::new(RetryBudget::new());
-        enqueue_with_retries(new_items(1), &options, &budget, map.subscribe(), send).await.unwrap();
+        enqueue_with_retries(new_items(1), &options, &budget, map.subscribe(), |_| false, send)
+            .await
+            .unwrap();
         assert_eq!(started.elapsed(), Duration::ZERO);
     }
 

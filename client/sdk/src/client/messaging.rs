@@ -22,13 +22,13 @@ use switchboard_api::{
 };
 use tokio::{sync::oneshot, time::timeout};
 
-use super::{Client, user_of};
+use super::Client;
 use crate::{
     Error, Lane, LocatedView, SessionWatch,
-    batch::{NodeBatch, ResultMerge, enqueue_with_retries, locate_users, split_by_node},
-    core::RetryPolicy::{AfterFailure, IfNotExecuted, WhenSlow},
+    batch::{NodeBatch, ResultMerge, enqueue_with_retries, locate_users, split_by_node, user_of},
     nodes::NodeClient,
     queue::{BatchTicket, EnqueueCall, ItemResults},
+    retries::RetryPolicy::{AfterFailure, IfNotExecuted, WhenSlow},
 };
 
 /// The result of [`Client::locate`].
@@ -155,17 +155,12 @@ impl Client {
         for (node, shards) in by_node.into_values() {
             for shards in shards.chunks(limits::ITEMS_PER_BATCH_MAX) {
                 let request = v1::SessionChangesRequest { shards: shards.to_vec(), ..request };
-                let mut events = node.gateway_events();
-                calls.push(timeout(self.core.attempt_timeout(), async move {
-                    events.changes(request).await
-                }));
+                calls.push(ask_for_changes(node, request, self.core.attempt_timeout()));
             }
         }
         let mut shards = Vec::new();
-        for result in join_all(calls).await {
-            if let Ok(Ok(response)) = result {
-                shards.extend(response.into_inner().shards);
-            }
+        for response in join_all(calls).await.into_iter().flatten() {
+            shards.extend(response.shards);
         }
         v1::SessionChangesResponse { shards }
     }
@@ -224,7 +219,9 @@ impl Client {
         let budget = self.core.retry_budgets.get(lane);
         let shard_map = self.core.shard_map();
         let send = |items| self.enqueue_once(items);
-        enqueue_with_retries(items, &self.core.options, &budget, shard_map, send).await
+        let has_failed_over = |since| self.core.routes().has_failed_over(lane, since);
+        enqueue_with_retries(items, &self.core.options, &budget, shard_map, has_failed_over, send)
+            .await
     }
 
     async fn enqueue_once(
@@ -537,6 +534,19 @@ impl Client {
             })
             .await
     }
+}
+
+async fn ask_for_changes(
+    node: &NodeClient,
+    request: v1::SessionChangesRequest,
+    wait_max: Duration,
+) -> Option<v1::SessionChangesResponse> {
+    match timeout(wait_max, node.gateway_events().changes(request)).await {
+        Ok(Ok(response)) => return Some(response.into_inner()),
+        Ok(Err(status)) => node.health.note_failure(&status),
+        Err(_) => node.health.avoid_and_refresh_shard_map(),
+    }
+    None
 }
 
 /// If the node's queue refuses the items, `done` is called before this returns.

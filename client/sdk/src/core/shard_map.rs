@@ -18,6 +18,7 @@ use super::ClientCore;
 use crate::{
     Lane,
     nodes::{NodeClient, OtherCell, ShardRoutes},
+    observed_health::ObservedHealth,
 };
 
 /// The state of the one task that changes the routes of a client.
@@ -47,6 +48,7 @@ impl ShardMapWatcher {
                     }
                 }
                 Err(status) => {
+                    node.health.note_failure(&status);
                     debug!(node = node.health.address(), %status, "shard map watch failed");
                 }
             }
@@ -59,7 +61,6 @@ impl ShardMapWatcher {
         let mut cluster = node.cluster();
         let opening = cluster.watch_shard_map(WatchShardMapRequest {});
         let Ok(opened) = timeout(self.core.options.connect_timeout, opening).await else {
-            node.health.avoid();
             return Err(Status::deadline_exceeded("no answer to WatchShardMap"));
         };
         let mut stream = opened?.into_inner();
@@ -75,6 +76,9 @@ impl ShardMapWatcher {
             // Another node may have the map.
             if map.shards == 0 && self.core.seeds.len() > 1 {
                 return Ok(has_received);
+            }
+            if !has_received {
+                node.health.mark_reachable();
             }
             has_received = true;
             self.adopt(map, node);
@@ -115,8 +119,8 @@ impl ShardMapWatcher {
         if core.options.own_node.is_some() {
             return None;
         }
-        let refresh = core.refresh.clone();
-        match NodeClient::new(address, Lane::HOME, &core.options, refresh, &core.stop) {
+        let health = ObservedHealth::new(address.to_owned(), core.refresh.clone());
+        match NodeClient::new(health, Lane::HOME, &core.options, &core.stop) {
             Ok(node) => {
                 let node = Arc::new(node);
                 self.nodes.insert(address.to_owned(), node.clone());
@@ -153,10 +157,9 @@ impl KnownCells {
                 nodes.push(node.clone());
                 continue;
             }
-            // A failure in this lane says nothing about leaders, so it asks for no shard map.
-            let refresh = Arc::default();
+            let health = ObservedHealth::in_other_lane(&home_node.health);
             // This cannot fail, because the home lane has accepted the same address.
-            if let Ok(node) = NodeClient::new(address, lane, &core.options, refresh, &core.stop) {
+            if let Ok(node) = NodeClient::new(health, lane, &core.options, &core.stop) {
                 nodes.push(Arc::new(node));
             }
         }

@@ -13,9 +13,10 @@ use switchboard_api::{
     v1::{CellRoute, ShardMapResponse},
 };
 use switchboard_engine::planted::PlantedBug;
+use tokio::time::Instant;
 
 use super::NodeClient;
-use crate::Lane;
+use crate::{Lane, observed_health::Reachability};
 
 /// A client keeps asking the first node, whichever leads or fails.
 const FIRST_NODE_ONLY: PlantedBug = PlantedBug("first-node-only");
@@ -153,7 +154,7 @@ impl ShardRoutes {
         self.is_single() && !self.has_other_cells()
     }
 
-    /// Returns the leader of the user's shard, or another node if the leader failed recently. Each
+    /// Returns the leader of the user's shard, or another node if the leader is avoided. Each
     /// increment of `attempt` starts the search one node further on.
     pub(crate) fn for_user(&self, user: &[u8], attempt: usize) -> &Arc<NodeClient> {
         match self.other_cell_of(user) {
@@ -185,11 +186,22 @@ impl ShardRoutes {
 
     /// Returns the other nodes in the lane of `node`. Avoided nodes come last.
     pub(crate) fn others(&self, node: &Arc<NodeClient>) -> Vec<&Arc<NodeClient>> {
-        let cell = self.other_cells.iter().find(|cell| cell.lane == node.lane);
-        let nodes = cell.map_or(&self.nodes, |cell| &cell.nodes);
+        let nodes = self.nodes_of_lane(node.lane);
         let mut others: Vec<_> = nodes.iter().filter(|other| !Arc::ptr_eq(other, node)).collect();
-        others.sort_by_cached_key(|other| other.health.is_avoided());
+        others.sort_by_cached_key(|other| other.health.reachability());
         others
+    }
+
+    /// True if a node of `lane` has dropped its calls since `time`, and another node can take them.
+    pub(crate) fn has_failed_over(&self, lane: Lane, time: Instant) -> bool {
+        let nodes = self.nodes_of_lane(lane);
+        nodes.iter().any(|node| node.health.has_dropped_calls_since(time))
+            && nodes.iter().any(|node| !node.health.is_avoided())
+    }
+
+    fn nodes_of_lane(&self, lane: Lane) -> &[Arc<NodeClient>] {
+        let cell = self.other_cells.iter().find(|cell| cell.lane == lane);
+        cell.map_or(&self.nodes, |cell| &cell.nodes)
     }
 
     /// Returns a function that finds the node for a user. The health of each node is read only
@@ -209,16 +221,30 @@ impl ShardRoutes {
         self.leaders.get(shard).copied().unwrap_or(0)
     }
 
-    /// Returns the first node that is not avoided. The search begins at position `first + attempt`.
-    /// If all nodes are avoided, returns the node at this position.
+    /// The search begins at position `first + attempt`.
     fn first_available(&self, first: usize, attempt: usize) -> &Arc<NodeClient> {
-        let count = if FIRST_NODE_ONLY.is_planted() { 1 } else { self.nodes.len() };
-        let preferred = &self.nodes[(first + attempt) % count];
-        (0..count)
-            .map(|n| &self.nodes[(first + attempt + n) % count])
-            .find(|node| !node.health.is_avoided())
-            .unwrap_or(preferred)
+        let nodes = if FIRST_NODE_ONLY.is_planted() { &self.nodes[..1] } else { &self.nodes };
+        &nodes[find_healthiest(nodes, first + attempt)]
     }
+}
+
+/// Returns the position of the first node that is not avoided, counted from `start`. If all are
+/// avoided, a node that answers is better than an unreachable one.
+fn find_healthiest(nodes: &[Arc<NodeClient>], start: usize) -> usize {
+    let mut best_position = start % nodes.len();
+    let mut best_reachability = Reachability::Unreachable;
+    for offset in 0..nodes.len() {
+        let position = (start + offset) % nodes.len();
+        let reachability = nodes[position].health.reachability();
+        if reachability == Reachability::Available {
+            return position;
+        }
+        if reachability < best_reachability {
+            best_position = position;
+            best_reachability = reachability;
+        }
+    }
+    best_position
 }
 
 /// The nodes through which a client reaches another cell.
@@ -233,34 +259,29 @@ pub(crate) struct OtherCell {
 
 impl OtherCell {
     fn node(&self, attempt: usize) -> &Arc<NodeClient> {
-        let count = self.nodes.len();
         let current = self.current.load(Ordering::Relaxed);
-        let mut positions = (current..current + count).map(|position| position % count);
-        let found = positions.find(|it| !self.nodes[*it].health.is_avoided()).unwrap_or(current);
+        let found = find_healthiest(&self.nodes, current);
         if found != current {
+            // An attempt that has moved on from an avoided node needs no further step.
             self.current.store(found, Ordering::Relaxed);
+            return &self.nodes[found];
         }
-        // An attempt that has moved on from an avoided node needs no further step.
-        &self.nodes[(found + if found == current { attempt } else { 0 }) % count]
+        &self.nodes[find_healthiest(&self.nodes, current + attempt)]
     }
 }
 
 #[cfg(test)]
 pub(crate) mod test_routes {
     use switchboard_api::v1::{NodeInfo, ShardInfo};
-    use tokio::sync::Notify;
     use tokio_util::sync::CancellationToken;
 
     use super::*;
-    use crate::ClientOptions;
+    use crate::{ClientOptions, observed_health::ObservedHealth};
 
     pub(crate) fn node(address: &str) -> Arc<NodeClient> {
-        let refresh = Arc::new(Notify::new());
+        let health = ObservedHealth::new(address.to_owned(), Arc::default());
         let stop = CancellationToken::new();
-        Arc::new(
-            NodeClient::new(address, Lane::HOME, &ClientOptions::default(), refresh, &stop)
-                .unwrap(),
-        )
+        Arc::new(NodeClient::new(health, Lane::HOME, &ClientOptions::default(), &stop).unwrap())
     }
 
     /// Four shards on two nodes: node 7 leads the even shards, node 9 the odd ones.
@@ -292,6 +313,22 @@ mod tests {
         test_routes::{node, two_node_routes},
         *,
     };
+    use crate::observed_health::broken_connection;
+
+    #[tokio::test]
+    async fn a_slow_node_is_preferred_to_an_unreachable_leader() {
+        let routes = two_node_routes(&node("127.0.0.1:7"));
+        let leader = routes.for_user(b"alice", 0);
+        let other = routes.others(leader)[0];
+        let failed_at = Instant::now();
+        leader.health.note_failure(&broken_connection());
+        assert!(routes.has_failed_over(Lane::HOME, failed_at));
+        other.health.avoid();
+        assert!(!routes.has_failed_over(Lane::HOME, failed_at));
+        for attempt in 0..2 {
+            assert!(Arc::ptr_eq(routes.for_user(b"alice", attempt), other));
+        }
+    }
 
     #[tokio::test]
     async fn a_leader_that_is_avoided_is_replaced_by_any_other() {

@@ -13,7 +13,7 @@ use switchboard_api::{
     limits::GRPC_MESSAGE_BYTES_MAX,
     rpc::{AnyMessage, WireMessage, client},
 };
-use switchboard_transport::Endpoint;
+use switchboard_transport::{Endpoint, SharedConnection};
 use tokio::runtime::Handle;
 use tonic::{Request, Status, Streaming, client::Grpc, transport::Channel};
 
@@ -24,7 +24,7 @@ pub(crate) struct WatchConnections {
     /// The client's runtime. That of a watch's caller may end before the other watches.
     runtime: Handle,
     /// Each watch holds a reference to its connection. The lock is held to choose one.
-    connections: Mutex<Vec<Arc<Channel>>>,
+    connections: Mutex<Vec<Arc<SharedConnection>>>,
 }
 
 impl WatchConnections {
@@ -38,11 +38,12 @@ impl WatchConnections {
     /// Finds a connection with room for another watch, or adds one.
     pub(crate) fn take_slot(&self) -> WatchSlot {
         let mut connections = self.connections.lock();
-        let has_room = |it: &&Arc<Channel>| Arc::strong_count(it) <= WATCHES_PER_CONNECTION;
+        let has_room =
+            |it: &&Arc<SharedConnection>| Arc::strong_count(it) <= WATCHES_PER_CONNECTION;
         let found = connections.iter().find(has_room).cloned();
         let connection = found.unwrap_or_else(|| {
             let _entered = self.runtime.enter();
-            let added = Arc::new(self.endpoint.connect_lazy());
+            let added = Arc::new(SharedConnection::new(self.endpoint.clone()));
             connections.push(added.clone());
             added
         });
@@ -52,11 +53,11 @@ impl WatchConnections {
 }
 
 /// The place of one watch on a connection.
-pub(crate) struct WatchSlot(Arc<Channel>);
+pub(crate) struct WatchSlot(Arc<SharedConnection>);
 
 impl WatchSlot {
     pub(crate) fn channel(&self) -> Channel {
-        Channel::clone(&self.0)
+        self.0.channel()
     }
 
     /// Opens a watch that has one request.

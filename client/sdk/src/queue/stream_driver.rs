@@ -1,9 +1,5 @@
 //! The task that sends the batches of a queue on one long-lived stream. It opens the stream when there is
 //! something to send, and again after a failure.
-//!
-//! A node that has left a request unanswered for long is *silent*. The driver tries it again by
-//! itself, and calls avoid it until that succeeds. Otherwise each attempt would hold the items of
-//! callers for seconds, and fill the room that they need for other nodes.
 
 use std::{
     sync::{
@@ -23,16 +19,16 @@ use switchboard_api::{
     },
 };
 use switchboard_transport::{
-    Backoff, InProcessNetwork, RequestQueue as _, StreamService, open_stream, pass_on_responses,
-    run_until_ended,
+    Backoff, InProcessNetwork, RequestQueue as _, SharedConnection, StreamService, open_stream,
+    pass_on_responses, run_until_ended, was_never_sent,
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, client::Grpc, transport::Channel};
 use tracing::debug;
 
 use super::{CallQueue, batches::BatchList};
-use crate::{Error, holding::held_for, limits::NODE_AVOIDED_FOR, observed_health::ObservedHealth};
+use crate::{Error, error, holding::held_for, observed_health::ObservedHealth};
 
 /// Requests of one stream in flight. At this limit, further items wait in the queue, and are
 /// later coalesced into larger requests.
@@ -64,7 +60,7 @@ pub(crate) trait StreamedCall: Sized + 'static {
     fn has_unavailable(results: &Self::Results) -> bool;
 
     /// Starts the driver on the current runtime. It runs until `options.stop` is cancelled.
-    fn start_queue(channel: Channel, options: DriverOptions) -> StreamQueue<Self> {
+    fn start_queue(connection: Arc<SharedConnection>, options: DriverOptions) -> StreamQueue<Self> {
         let queue = CallQueue::new(Self::ITEMS_MAX, REQUESTS_IN_FLIGHT_MAX);
         let driven = queue.clone();
         let closer = queue.close_on_drop();
@@ -74,7 +70,7 @@ pub(crate) trait StreamedCall: Sized + 'static {
                 biased;
                 () = stop.cancelled() => {}
                 () = expire_batches::<Self>(&driven, options.deadline) => {}
-                () = keep_stream_open::<Self>(&driven, channel, options) => {}
+                () = keep_stream_open::<Self>(&driven, &connection, options) => {}
             }
             drop(closer);
         });
@@ -88,7 +84,7 @@ pub(crate) type StreamQueue<C> = CallQueue<
     <C as StreamedCall>::Results,
 >;
 
-/// What a driver needs besides the channel.
+/// What a driver needs besides the connection.
 #[derive(Clone)]
 pub(crate) struct DriverOptions {
     pub(crate) deadline: Duration,
@@ -108,42 +104,37 @@ async fn expire_batches<C: StreamedCall>(queue: &StreamQueue<C>, deadline: Durat
 
 async fn keep_stream_open<C: StreamedCall>(
     queue: &StreamQueue<C>,
-    channel: Channel,
+    connection: &SharedConnection,
     mut options: DriverOptions,
 ) {
     let source = &queue.source;
-    let mut is_silent = false;
+    let health = options.health.clone();
     loop {
-        if !is_silent {
-            source.wait_for_request().await;
-        }
-        let began_at = Instant::now();
+        source.wait_for_request().await;
         let has_responded = Arc::new(AtomicBool::new(false));
-        let opening = open::<C>(queue, channel.clone(), &options, has_responded.clone());
-        let opened =
-            if is_silent { options.health.avoid_during(opening).await } else { opening.await };
-        let waiting_since = match opened {
+        let opening = open::<C>(queue, connection.channel(), &options, has_responded.clone());
+        let status = match opening.await {
             Ok(stream) => {
-                options.health.mark_reachable();
+                health.mark_reachable();
                 let overdue =
                     source.response_overdue(options.stall_timeout, BatchList::oldest_in_flight);
-                let end = run_until_ended(stream, overdue).await;
-                debug!(call = C::PATH, node = options.health.address(), %end, "stream ended");
-                if has_responded.load(Ordering::Relaxed) {
-                    options.backoff.reset();
-                }
-                source.with_queue(|batches| batches.oldest_in_flight())
+                run_until_ended(stream, overdue).await
             }
-            Err(status) => {
-                debug!(call = C::PATH, node = options.health.address(), %status, "no stream");
-                Some(began_at)
-            }
+            Err(status) => status,
         };
-        is_silent = waiting_since.is_some_and(|since| since.elapsed() >= NODE_AVOIDED_FOR);
+        debug!(call = C::PATH, node = health.address(), %status, "stream failed");
+        if has_responded.load(Ordering::Relaxed) {
+            options.backoff.reset();
+        }
         // The shard map names a failed node as a leader until the store has detected the failure.
         // Meanwhile, the client sends the calls for this node to other nodes, which forward them.
-        options.health.avoid_and_refresh_shard_map();
-        queue.fail_all();
+        health.note_failure(&status);
+        health.avoid_and_refresh_shard_map();
+        if was_never_sent(&status) {
+            queue.fail_all(&error::no_connection(health.address(), &status));
+        } else {
+            queue.fail_all(&error::no_answer());
+        }
         sleep(options.backoff.next()).await;
     }
 }

@@ -198,7 +198,7 @@ proptest! {
                     echo(&queue, in_flight.remove(which.index(in_flight.len())));
                 }
                 QueueStep::Break => {
-                    queue.fail_all();
+                    queue.fail_all(&error::no_answer());
                     in_flight.clear();
                     sent_up_to = pushed_up_to;
                 }

@@ -23,12 +23,8 @@ use tracing::{debug, info, warn};
 
 use super::{Lease, LeaseState, Load, ProcessName, lease_clock::LeaseClock};
 use crate::{
-    Error,
-    core::{ClientCore, RetryPolicy},
-    error,
-    holding::held_for,
-    limits::HOLD_MAX,
-    nodes::NodeClient,
+    Error, core::ClientCore, error, holding::held_for, limits::HOLD_MAX, nodes::NodeClient,
+    retries::RetryPolicy,
 };
 
 /// KeepAlive requests in flight.
@@ -116,6 +112,7 @@ impl RegistrationTask {
             let mut is_rejected = false;
             let failure = match timeout(self.core.attempt_timeout(), registering).await {
                 Ok(Ok(response)) => {
+                    node.health.mark_reachable();
                     let registered = response.into_inner();
                     let lease_ms =
                         if registered.lease_ms == 0 { LEASE_MS } else { registered.lease_ms };
@@ -132,6 +129,7 @@ impl RegistrationTask {
                     return (registered, clock);
                 }
                 Ok(Err(status)) => {
+                    node.health.note_failure(&status);
                     debug!(node = node.health.address(), %status, "registration failed");
                     let error = error::from_status(&status);
                     is_rejected = error.is_rejected();
@@ -177,6 +175,7 @@ impl RegistrationTask {
                 }
                 Ok(StreamEnd::Closed) => {}
                 Err(status) => {
+                    node.health.note_failure(&status);
                     debug!(node = node.health.address(), %status, "lease renewal stream failed");
                 }
             }

@@ -13,7 +13,7 @@ use tokio::{
 use crate::{
     Client, Error, PerLane,
     error::{self, no_answer},
-    item_retries::ItemRetries,
+    retries::Retries,
     session_calls::SessionCalls,
 };
 
@@ -57,7 +57,7 @@ impl StoreConnector {
         called_at: Instant,
         mut attempt: impl FnMut() -> F,
     ) -> Result<T, DirectoryError> {
-        let retries = ItemRetries::until_deadline(&self.client.core().options, called_at);
+        let retries = Retries::until_deadline(&self.client.core().options, called_at);
         let attempts = async {
             match timeout(retries.time_left(), attempt()).await {
                 Ok(Ok(value)) => Ok(value),
@@ -79,7 +79,7 @@ impl StoreConnector {
             Ok(value) => return Ok(value),
             Err(error) => error,
         };
-        let retries = ItemRetries::until_deadline(&self.client.core().options, called_at);
+        let retries = Retries::until_deadline(&self.client.core().options, called_at);
         // The box keeps the future of a call that succeeds small.
         Box::pin(self.finish_call(retries.repeat_after(error, attempt))).await
     }

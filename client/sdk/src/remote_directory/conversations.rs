@@ -19,9 +19,9 @@ use super::connector::StoreConnector;
 use crate::{
     Error,
     error::{self, check_answered},
-    item_retries::ItemRetries,
     limits::UNSENT_BYTES_MAX,
     queue::{BatchTicket, EnqueueCall, ItemResults},
+    retries::Retries,
 };
 
 /// The sending device and the receiving user.
@@ -174,7 +174,7 @@ impl ConversationQueues {
     ) {
         let core = self.store.client.core();
         let failed = Mutex::new(failed);
-        let retries = ItemRetries::until_deadline(&core.options, sent_at);
+        let retries = Retries::until_deadline(&core.options, sent_at);
         let repeated = retries.repeat_after(error, || self.send_again(&conversation, &failed));
         let outcome = core.stop.run_until_cancelled(repeated).await;
 

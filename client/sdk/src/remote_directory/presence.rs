@@ -164,6 +164,7 @@ impl SharedPresence {
             let result = self.follow_at(&node, &mut has_responded).await;
             self.table.end_stream(PresenceTable::end_stream);
             let Err(status) = result else { return };
+            node.health.note_failure(&status);
             tracing::debug!(node = node.health.address(), %status, "presence stream ended");
             if has_responded {
                 backoff.reset();

@@ -11,8 +11,9 @@ use switchboard_api::v1::{
 use switchboard_sdk::{Client, ClientOptions, DirectoryError, Error, Load, Registration};
 
 use crate::fake_store::{
-    FakeStore, SilencingProxy,
+    FakeStore,
     cells::{FAR_SHARD, HOME_SHARD, THIRD_SHARD, user_in},
+    proxy::SilencingProxy,
     silent_node,
 };
 

@@ -4,3 +4,4 @@ mod client;
 mod fake_store;
 mod presence;
 mod threads;
+mod unreachable_nodes;

@@ -20,7 +20,7 @@ use tokio::{
 use tonic::{Status, Streaming};
 
 use super::{Incarnation, RemoteGateway};
-use crate::{Lease, Registration};
+use crate::{Lease, Registration, nodes::NodeClient};
 
 /// Sessions that a gateway of the directory looks up at a time, after a gap in its events.
 const SESSION_CHECKS_IN_FLIGHT_MAX: usize = 1_024;
@@ -82,11 +82,12 @@ async fn follow_lease(
 /// Does not return.
 async fn keep_following_events(gateway: &RemoteGateway, incarnation: Incarnation) {
     loop {
-        let events = tokio::select! {
-            events = open_events(gateway, incarnation) => events,
+        let (node, events) = tokio::select! {
+            opened = open_events(gateway, incarnation) => opened,
             never = poll_sessions(gateway) => match never {},
         };
         let status = follow_events(gateway, events).await;
+        node.health.note_failure(&status);
         tracing::debug!(%status, "watch of gateway events ended");
         sleep(gateway.store.client.core().backoff().next()).await;
     }
@@ -96,7 +97,7 @@ async fn keep_following_events(gateway: &RemoteGateway, incarnation: Incarnation
 async fn open_events(
     gateway: &RemoteGateway,
     (gateway_id, incarnation): Incarnation,
-) -> Streaming<GatewayEvent> {
+) -> (Arc<NodeClient>, Streaming<GatewayEvent>) {
     let core = gateway.store.client.core();
     let mut backoff = core.backoff();
     let mut failures = 0;
@@ -105,8 +106,11 @@ async fn open_events(
         let request = WatchGatewayEventsRequest { gateway_id, incarnation, shards: Vec::new() };
         let mut service = node.gateway_events();
         match open_stream(core.attempt_timeout(), service.watch(request)).await {
-            Ok(events) => return events,
-            Err(status) => tracing::debug!(node = node.health.address(), %status, "no events"),
+            Ok(events) => return (node, events),
+            Err(status) => {
+                node.health.note_failure(&status);
+                tracing::debug!(node = node.health.address(), %status, "no events");
+            }
         }
         failures += 1;
         sleep(backoff.next()).await;

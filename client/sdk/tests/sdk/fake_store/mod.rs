@@ -4,19 +4,17 @@
 #![allow(dead_code, reason = "no test uses all of it")]
 
 pub(crate) mod cells;
+pub(crate) mod proxy;
 mod services;
 mod watches;
 
 use std::{
     collections::HashMap,
-    future::poll_fn,
     net::SocketAddr,
-    pin::pin,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
-    task::Poll,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -28,11 +26,7 @@ use switchboard_api::v1::{
     mailbox_service_server::MailboxServiceServer, presence_service_server::PresenceServiceServer,
     session_service_server::SessionServiceServer,
 };
-use tokio::{
-    net::{TcpListener, TcpStream},
-    runtime::Runtime,
-    sync::watch,
-};
+use tokio::{net::TcpListener, runtime::Runtime, sync::watch};
 use tonic::transport::{Server, server::TcpIncoming};
 
 /// The data, which survives a kill.
@@ -157,43 +151,6 @@ pub(crate) fn silent_node() -> (std::net::TcpListener, String) {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     (listener, address)
-}
-
-/// Forwards bytes between clients and a store. After `silence` it forwards nothing, but keeps its
-/// connections open.
-pub(crate) struct SilencingProxy {
-    pub(crate) address: String,
-    /// Locked while bytes are forwarded, so that none pass after `silence` has returned.
-    is_silent: Arc<Mutex<bool>>,
-}
-
-impl SilencingProxy {
-    pub(crate) async fn to(store: &FakeStore) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        let is_silent = Arc::new(Mutex::new(false));
-        let proxy = Self { address, is_silent: is_silent.clone() };
-        let store = store.shared.address;
-        tokio::spawn(async move {
-            while let Ok((mut client, _)) = listener.accept().await {
-                let is_silent = is_silent.clone();
-                tokio::spawn(async move {
-                    let mut server = TcpStream::connect(store).await.unwrap();
-                    let mut copy = pin!(tokio::io::copy_bidirectional(&mut client, &mut server));
-                    let copy_unless_silent = poll_fn(|context| {
-                        let is_silent = is_silent.lock();
-                        if *is_silent { Poll::Pending } else { copy.as_mut().poll(context) }
-                    });
-                    let _ = copy_unless_silent.await;
-                });
-            }
-        });
-        proxy
-    }
-
-    pub(crate) fn silence(&self) {
-        *self.is_silent.lock() = true;
-    }
 }
 
 /// Returns when all tasks of `runtime` have ended, and so have closed their sockets.

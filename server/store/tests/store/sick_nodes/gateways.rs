@@ -2,10 +2,10 @@
 
 use std::{
     net::SocketAddr,
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
-use futures::StreamExt as _;
+use futures::{StreamExt as _, stream::FuturesOrdered};
 use switchboard_api::v1::{
     self, ItemStatus, Read, mailbox_service_client::MailboxServiceClient, register_request::Kind,
     watch_response::Change,
@@ -19,7 +19,10 @@ use tokio::{
 };
 use tonic::{Code, Streaming, transport::Channel};
 
-use super::SickCluster;
+use super::{
+    SickCluster,
+    links::{ALL_CLIENTS, NO_NODE},
+};
 use crate::{
     cluster::{fetch_message_ids, send_through},
     harness::{TestStore, address, assert_error, device, message, single},
@@ -63,6 +66,38 @@ async fn wait_for_error<T>(mut stream: Streaming<T>) -> tonic::Status {
         }
     };
     timeout(DEADLINE, error).await.expect("the stream ends")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gateway_that_cannot_reach_the_leader_sends_through_another_node_and_in_order() {
+    let mut cluster = SickCluster::start().await;
+    let addresses = Vec::from_iter(cluster.relays.iter().map(|relay| relay.address.to_string()));
+    let client = Client::connect(&addresses, ClientOptions::default().with_deadline(DEADLINE));
+    let gateway = client.unwrap().directory().gateway("edge").await.unwrap();
+    let mut connections = Vec::new();
+    for number in 0..20 {
+        let device = (format!("user-{number}"), 1);
+        connections.push(gateway.connect(device, SystemTime::now()).await.unwrap());
+    }
+
+    cluster.relays[0].cut_from.send_replace(ALL_CLIENTS);
+    let mut sends = FuturesOrdered::new();
+    for id in 1..=15 {
+        for (number, connection) in connections.iter().enumerate() {
+            sends.push_back(connection.send(id, format!("friend-{number}"), "hi"));
+        }
+    }
+    while let Some(sent) = sends.next().await {
+        sent.unwrap();
+    }
+    for (number, connection) in connections.iter().enumerate() {
+        assert_eq!(connection.end_reason(), None);
+        let friend = format!("friend-{number}");
+        let waiting = fetch_message_ids(&mut cluster.nodes.stores[1], &friend).await;
+        assert_eq!(waiting, Vec::from_iter(1..=15));
+    }
+    cluster.relays[0].cut_from.send_replace(NO_NODE);
+    cluster.nodes.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

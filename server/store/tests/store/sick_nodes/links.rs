@@ -15,6 +15,8 @@ use tokio::{
 pub(super) const ALL_NODES: u64 = 0;
 /// As `cut_from`, cuts no connection.
 pub(super) const NO_NODE: u64 = u64::MAX;
+/// As `cut_from`, cuts the connections of clients. They stay open, as if their packets were dropped.
+pub(super) const ALL_CLIENTS: u64 = u64::MAX - 1;
 
 /// Forwards the connections to one node, except those of the node that is set.
 pub(super) struct NodeRelay {
@@ -59,7 +61,8 @@ async fn relay(
             frame.resize(FRAME_HEAD_BYTES + len, 0);
             from_caller.read_exact(&mut frame[FRAME_HEAD_BYTES..]).await.ok()?;
             if frame[3] == DATA_FRAME && std::mem::take(&mut is_first_data) {
-                *caller_id.lock() = read_hello(&frame).map(|hello| hello.from_node_id);
+                *caller_id.lock() =
+                    Some(read_hello(&frame).map_or(CLIENT, |hello| hello.from_node_id));
             }
         }
         Some(())
@@ -74,16 +77,24 @@ async fn relay(
         copy_responses.as_mut().poll(context).map(drop)
     });
     tokio::select! {
-        _ = forward => None,
-        () = backward => None,
-        _ = cut.wait_for(|id| is_cut(*caller_id.lock(), *id)) => None,
+        _ = forward => {}
+        () = backward => {}
+        _ = cut.wait_for(|id| is_cut(*caller_id.lock(), *id)) => {}
     }
+    let is_silenced = |id: &u64| *id == ALL_CLIENTS && is_cut(*caller_id.lock(), *id);
+    cut.wait_for(|id| !is_silenced(id)).await.ok().map(drop)
 }
 
 fn is_cut(caller_id: Option<u64>, cut_from: u64) -> bool {
-    // The first message of a client may look like a hello without a node.
-    caller_id.is_some_and(|id| id != 0 && (cut_from == id || cut_from == ALL_NODES))
+    match caller_id {
+        None => false,
+        Some(CLIENT) => cut_from == ALL_CLIENTS,
+        Some(node_id) => cut_from == node_id || cut_from == ALL_NODES,
+    }
 }
+
+/// The id of a caller that is not a node. Its first message may look like a hello without a node.
+const CLIENT: u64 = 0;
 
 /// Of HTTP/2.
 const FRAME_HEAD_BYTES: usize = 9;
