@@ -132,7 +132,7 @@ services:
     volumes: ["node-secrets:/run/switchboard:ro", "store-3:/var/lib/switchboard"]
     ports: ["127.0.0.1:6383:6379"]
 
-  # Only once: after an upgrade, `cluster init` would raise the format and prevent a rollback.
+  # Only once: up to release 0.7.0, a repeated `cluster init` raises the format and prevents a rollback.
   init:
     <<: *operator
     volumes: ["operator-secrets:/run/switchboard:ro", "init:/var/lib/switchboard"]

@@ -18,7 +18,7 @@ use tonic::Status;
 
 use crate::{
     backup::Backups,
-    bootstrap::Bootstrap,
+    bootstrap::{Bootstrap, InitCaller},
     cluster::{
         api_keys::ApiKeys, cells::CellCommands, founding::PeerAnswer, members::Members,
         read_points::ReadPoints, upgrade::Upgrades,
@@ -208,9 +208,10 @@ impl Admin {
         })))
     }
 
-    /// Does what `switchboard cluster init` does.
+    /// Does what `switchboard cluster init` does, for a node that founds its cluster or has moved.
     pub fn init_cluster(&self, peers: Vec<v1::NodeInfo>) -> BoxFuture<'_, Result<(), Status>> {
         let request = v1::InitClusterRequest { peers, ..Default::default() };
-        Box::pin(self.bootstrap.init_cluster(request, &self.placement).map_ok(drop))
+        let init = self.bootstrap.init_cluster(request, &self.placement, InitCaller::FoundingNode);
+        Box::pin(init.map_ok(drop))
     }
 }

@@ -6,8 +6,11 @@
 //!       ─▶ raise the format to the newest that every node reads
 //! ```
 //! Each step can be repeated, so after a crash the same command on the same node finishes the work.
+//!
+//! A higher format ends the way back to an older release. So only an unfinished founding raises it, and
+//! only from the oldest format.
 
-use std::{sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use switchboard_api::v1;
 use switchboard_engine::NodeInfo;
@@ -19,6 +22,7 @@ use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
 use crate::{
+    MarkerFile,
     cluster::{
         members::{Members, change_addresses, has_new_addresses, identified_member},
         upgrade::Upgrades,
@@ -29,6 +33,19 @@ use crate::{
 
 /// How long `cluster init` retries raising the format while a leader or a node is unavailable.
 const NEW_CLUSTER_UPGRADE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// This node has begun to create a cluster. The format alone does not show that: a cluster with a node
+/// of the first release is complete in the oldest format.
+const UNFINISHED_INIT_FILE: MarkerFile = MarkerFile("init-unfinished");
+
+/// Who asks for the creation of a cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum InitCaller {
+    /// May repeat the command at any time.
+    Operator,
+    /// This node, which has found out by itself that it must begin or finish the founding.
+    FoundingNode,
+}
 
 /// Creates a cluster.
 pub(crate) struct Bootstrap {
@@ -65,13 +82,14 @@ impl Bootstrap {
         &self,
         request: v1::InitClusterRequest,
         placement: &Placement,
+        caller: InitCaller,
     ) -> Result<v1::InitClusterResponse, Status> {
         match self.peers.membership().filter(|it| has_new_addresses(it, &request.peers)) {
             Some(membership) => {
                 let record = |change| placement.request_change(change);
                 change_addresses(&self.members, &membership, &request.peers, record).await
             }
-            None => self.bootstrap_cluster(request).await,
+            None => self.bootstrap_cluster(request, caller).await,
         }
     }
 
@@ -79,6 +97,7 @@ impl Bootstrap {
     async fn bootstrap_cluster(
         &self,
         request: v1::InitClusterRequest,
+        caller: InitCaller,
     ) -> Result<v1::InitClusterResponse, Status> {
         let _placement = self.lock.lock().await;
         let named = [request.shards, self.shards_default].into_iter().find(|it| *it != 0);
@@ -89,28 +108,7 @@ impl Bootstrap {
             return Err(errors::import_has_one_shard(shards));
         }
         let (members, invited) = self.identify_members(&request.peers).await?;
-        let membership = match self.peers.membership() {
-            Some(membership) if membership.members == members => {
-                // Another node had begun to create this cluster and invited this node. If this node
-                // continued, it would bootstrap a second meta group.
-                let voters = self.replicas.meta().status().voters;
-                if let Some(other) = invited
-                    && voters.is_empty()
-                {
-                    return Err(errors::bootstrapped_elsewhere(other));
-                }
-                Membership::clone(&membership)
-            }
-            Some(_) => return Err(errors::already_in_cluster(self.replicas.node_id())),
-            None if !self.members.identity().cluster_id.is_empty() => {
-                return Err(errors::already_in_cluster(self.replicas.node_id()));
-            }
-            None => {
-                let random = self.replicas.raft().random_bytes();
-                let cluster_id = random.map_err(|error| errors::internal(error.to_string()))?;
-                Membership { cluster_id, as_of: 0, members }
-            }
-        };
+        let membership = self.begin_or_resume(members, invited)?;
         let saved = self.peers.set_membership(membership.clone(), self.replicas.raft()).await;
         saved.map_err(|error| errors::from_membership_file_error(&error))?;
         let bootstrapped = self.replicas.raft().bootstrap_cluster(
@@ -127,11 +125,59 @@ impl Bootstrap {
             .add_cluster_members()
             .await
             .map_err(|error| errors::from_bootstrap_error(&error))?;
-        // A new cluster never has to roll back to an older release, so it starts with the newest
-        // format that all its nodes read.
-        let upgrade = || self.upgrades.commit_upgrade(v1::UpgradeRequest::default());
+        let node = self.replicas.raft();
+        let is_unfinished =
+            UNFINISHED_INIT_FILE.exists(node).map_err(|it| from_marker_error(&it))?;
+        if is_unfinished || caller == InitCaller::FoundingNode {
+            self.finish_founding(named.is_none() && shards == 1).await?;
+            tracing::info!(shards, members = membership.members.len(), "cluster created");
+        }
+        if is_unfinished {
+            UNFINISHED_INIT_FILE.remove(node).map_err(|error| from_marker_error(&error))?;
+        }
+        let cluster_id = hex(&membership.cluster_id);
+        Ok(v1::InitClusterResponse { cluster_id, shards, ..Default::default() })
+    }
+
+    /// Returns the membership of this node's cluster, or that of a new one. `invited` is another node
+    /// that has joined the cluster already.
+    fn begin_or_resume(
+        &self,
+        members: Vec<NodeInfo>,
+        invited: Option<NodeId>,
+    ) -> Result<Membership, Status> {
+        match self.peers.membership() {
+            Some(membership) if membership.members == members => {
+                // Another node had begun to create this cluster and invited this node. If this node
+                // continued, it would bootstrap a second meta group.
+                let voters = self.replicas.meta().status().voters;
+                if let Some(other) = invited
+                    && voters.is_empty()
+                {
+                    return Err(errors::bootstrapped_elsewhere(other));
+                }
+                Ok(Membership::clone(&membership))
+            }
+            Some(_) => Err(errors::already_in_cluster(self.replicas.node_id())),
+            None if !self.members.identity().cluster_id.is_empty() => {
+                Err(errors::already_in_cluster(self.replicas.node_id()))
+            }
+            None => {
+                let random = self.replicas.raft().random_bytes();
+                let cluster_id = random.map_err(|error| errors::internal(error.to_string()))?;
+                let marked = UNFINISHED_INIT_FILE.create(self.replicas.raft());
+                marked.map_err(|error| from_marker_error(&error))?;
+                Ok(Membership { cluster_id, as_of: 0, members })
+            }
+        }
+    }
+
+    /// A new cluster never has to roll back to an older release, so it starts with the newest format
+    /// that all its nodes read.
+    async fn finish_founding(&self, has_default_shards: bool) -> Result<(), Status> {
+        let upgrade = || self.upgrades.leave_oldest_format();
         upgrade_new_cluster(upgrade, Instant::now() + NEW_CLUSTER_UPGRADE_TIMEOUT).await?;
-        if named.is_none() && shards == 1 && self.replicas.meta().is_leader() {
+        if has_default_shards && self.replicas.meta().is_leader() {
             note_default_shards(self.replicas.raft()).await;
         }
         // The first message must already meet the rules of this format. This node still leads the
@@ -142,9 +188,7 @@ impl Bootstrap {
             }
         }
         self.upgrades.wait_for_format(self.replicas.active_format()).await;
-        tracing::info!(shards, members = membership.members.len(), "cluster created");
-        let cluster_id = hex(&membership.cluster_id);
-        Ok(v1::InitClusterResponse { cluster_id, shards, ..Default::default() })
+        Ok(())
     }
 
     /// Only the founder may have imported an embedded store, and `other` must be able to read it.
@@ -205,9 +249,13 @@ impl Bootstrap {
     }
 }
 
+fn from_marker_error(error: &io::Error) -> Status {
+    errors::internal(UNFINISHED_INIT_FILE.explain_error(error))
+}
+
 /// Raises the format of a new cluster, because the oldest format has no values. Retries while a
 /// leader or a node is unavailable. If a node runs an older release, the format stays as it is.
-async fn upgrade_new_cluster<F: Future<Output = Result<v1::UpgradeResponse, Status>>>(
+async fn upgrade_new_cluster<F: Future<Output = Result<(), Status>>>(
     mut upgrade: impl FnMut() -> F,
     deadline: Instant,
 ) -> Result<(), Status> {
@@ -233,7 +281,7 @@ mod tests {
     #[tokio::test]
     async fn an_election_does_not_leave_a_new_cluster_in_the_oldest_format() {
         let no_leader = || Err(Status::unavailable("no leader"));
-        let mut answers = [no_leader(), no_leader(), Ok(Default::default())].into_iter();
+        let mut answers = [no_leader(), no_leader(), Ok(())].into_iter();
         let deadline = Instant::now() + Duration::from_secs(3_600);
         upgrade_new_cluster(|| ready(answers.next().unwrap()), deadline).await.unwrap();
         assert!(answers.next().is_none());

@@ -35,6 +35,7 @@ pub mod errors;
 mod history;
 mod inspection;
 pub mod limits;
+mod marker_file;
 mod placement;
 mod restore;
 mod rpcs;
@@ -52,6 +53,7 @@ pub use self::{
         mailbox_search::merge_deepest,
         status::{COPIES_ALARM, NodeStatuses, replica_status},
     },
+    marker_file::MarkerFile,
     placement::moves::replica_move,
     restore::{ClusterRestore, InvalidPeers},
     rpcs::PERMISSIONS,

@@ -12,7 +12,7 @@ use switchboard_service::grpc::{Caller, Rpc};
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use crate::{admin::Admin, history::requests, placement::Placement};
+use crate::{admin::Admin, bootstrap::InitCaller, history::requests, placement::Placement};
 
 rpc_table! {
     |admin: Admin, caller, request, waited|
@@ -25,7 +25,7 @@ rpc_table! {
     ClusterService::InitCluster for [Operator] {
         serve: {
             let event = requests::init_cluster(&request);
-            let call = admin.bootstrap.init_cluster(request, &admin.placement);
+            let call = admin.bootstrap.init_cluster(request, &admin.placement, InitCaller::Operator);
             record_call(&admin.history, &caller, event, call).await
         },
     }

@@ -9,11 +9,11 @@
 use std::{io, sync::Arc, time::Instant};
 
 use switchboard_admin::{
-    Admin,
+    Admin, MarkerFile,
     founding::{FoundingStep, PeerConflict, check_new_node},
 };
 use switchboard_api::v1;
-use switchboard_engine::{FORMAT_OLDEST, fs::write_atomic};
+use switchboard_engine::FORMAT_OLDEST;
 use tokio::time::sleep;
 
 use crate::{
@@ -21,8 +21,8 @@ use crate::{
     limits::{FOUNDING_SURVEY_INTERVAL, FOUNDING_WARNING_INTERVAL},
 };
 
-/// An empty file in the data directory: this node has begun to found a cluster.
-const FOUNDING_FILE: &str = "founding";
+/// This node has begun to found a cluster.
+const FOUNDING_FILE: MarkerFile = MarkerFile("founding");
 
 pub(crate) struct ClusterFounder {
     admin: Arc<Admin>,
@@ -46,7 +46,7 @@ impl ClusterFounder {
         if self.peers.is_empty() && self.first_keys.is_empty() {
             return;
         }
-        if has_founded_alone && let Err(error) = self.mark() {
+        if has_founded_alone && let Err(error) = FOUNDING_FILE.create(self.admin.replicas.raft()) {
             return tracing::error!(%error, "`first_api_keys` were not added");
         }
         let mut warned_at = Instant::now();
@@ -61,15 +61,14 @@ impl ClusterFounder {
 
     /// Fails with the reason why the step has to be repeated.
     async fn take_step(&self) -> Result<(), String> {
-        let file_error =
-            |error: io::Error| format!("cannot use the file `{FOUNDING_FILE}`: {error}");
+        let file_error = |error: io::Error| FOUNDING_FILE.explain_error(&error);
         if self.admin.identity().cluster_id.is_empty() {
             if self.peers.is_empty() {
                 return Ok(());
             }
             self.check_turn_to_found().await?;
-            self.mark().map_err(file_error)?;
-        } else if !self.is_marked().map_err(file_error)? {
+            FOUNDING_FILE.create(self.admin.replicas.raft()).map_err(file_error)?;
+        } else if !FOUNDING_FILE.exists(self.admin.replicas.raft()).map_err(file_error)? {
             return Ok(());
         }
         let refused = |status: tonic::Status| status.message().to_owned();
@@ -80,7 +79,7 @@ impl ClusterFounder {
         for key in &self.first_keys {
             self.admin.api_keys.create_api_key(key.clone()).await.map_err(refused)?;
         }
-        self.unmark().map_err(file_error)
+        FOUNDING_FILE.remove(self.admin.replicas.raft()).map_err(file_error)
     }
 
     async fn check_turn_to_found(&self) -> Result<(), String> {
@@ -108,21 +107,5 @@ impl ClusterFounder {
                 format!("node {node_id} disagrees: {reason}")
             }
         })
-    }
-
-    fn mark(&self) -> io::Result<()> {
-        let options = self.admin.replicas.raft().options();
-        write_atomic(&*options.files, &options.data_dir, FOUNDING_FILE, &[])
-    }
-
-    fn is_marked(&self) -> io::Result<bool> {
-        let options = self.admin.replicas.raft().options();
-        Ok(options.files.list(&options.data_dir)?.iter().any(|name| name == FOUNDING_FILE))
-    }
-
-    fn unmark(&self) -> io::Result<()> {
-        let options = self.admin.replicas.raft().options();
-        options.files.remove(&options.data_dir.join(FOUNDING_FILE))?;
-        options.files.sync_dir(&options.data_dir)
     }
 }

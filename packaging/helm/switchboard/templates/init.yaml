@@ -26,7 +26,7 @@ spec:
           command: [bash, -euc]
           args:
             - |
-              # After an upgrade, `cluster init` would raise the format and prevent a rollback.
+              # Up to release 0.7.0, a repeated `cluster init` raises the format and prevents a rollback.
               switchboard node list || until switchboard cluster init --shards {{ .Values.shards }} \
                 --store {{ include "switchboard.storeAddress" (list . 1 0) }} \
                 --peers {{ join "," $peers }}; do sleep 1; done

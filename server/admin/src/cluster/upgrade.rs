@@ -8,7 +8,7 @@
 use std::{sync::Arc, time::Duration};
 
 use switchboard_api::v1::{self, StatusResponse};
-use switchboard_engine::{Command, Formats, RaiseFormat};
+use switchboard_engine::{Command, FORMAT_OLDEST, Formats, RaiseFormat};
 use switchboard_node::{Forwarder, Replicas, reported_formats};
 use switchboard_raft::NodeId;
 use tokio::time::{sleep, timeout};
@@ -72,8 +72,18 @@ impl Upgrades {
         }
     }
 
+    /// Raises the oldest format to the newest one. Leaves any other format as it is.
+    pub(crate) async fn leave_oldest_format(&self) -> Result<(), Status> {
+        // After a restart, this node may not have applied the entry that has raised the format.
+        self.read_points.catch_up_with_leader(self.replicas.meta()).await?;
+        if self.replicas.active_format() > FORMAT_OLDEST {
+            return Ok(());
+        }
+        self.commit_upgrade(v1::UpgradeRequest::default()).await.map(drop)
+    }
+
     /// Raises the format. If a node cannot read the new format, the error names the node.
-    pub(crate) async fn commit_upgrade(
+    async fn commit_upgrade(
         &self,
         request: v1::UpgradeRequest,
     ) -> Result<v1::UpgradeResponse, Status> {

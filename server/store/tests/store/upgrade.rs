@@ -1,6 +1,8 @@
 //! A rolling upgrade: nodes of two releases in one cluster, and a format that is raised when all
 //! nodes read it.
 
+use std::sync::Arc;
+
 use switchboard_api::v1::{
     self, ItemStatus, api_key_service_client::ApiKeyServiceClient, register_request,
     user_service_client::UserServiceClient,
@@ -11,9 +13,10 @@ use switchboard_store::{StoreConfig, StoreStartError};
 use tonic::Code;
 
 use crate::cluster::{TestStores, send};
+use crate::disk_failures::GatedFiles;
 use crate::harness::{
     address, assert_error, claim_with_token, device, forget_push_token, member_config, push_token,
-    single, start_configured,
+    single, start_configured, start_on,
 };
 use crate::retries::{expect_refusal, retry_unavailable, wait_for, wait_until};
 
@@ -22,14 +25,22 @@ const NEW: Formats = Formats { oldest: 1, newest: 2 };
 
 /// Restarts the third node with a release that reads these formats.
 async fn restart_third(nodes: &mut TestStores, formats: Formats) -> Result<(), StoreStartError> {
-    let stopped = nodes.stores.remove(2);
+    restart(nodes, 2, formats).await?;
+    nodes.stores[2].server.ready().await;
+    Ok(())
+}
+
+async fn restart(
+    nodes: &mut TestStores,
+    index: usize,
+    formats: Formats,
+) -> Result<(), StoreStartError> {
+    let stopped = nodes.stores.remove(index);
     let listen = address(&stopped.server, "store-grpc");
     stopped.server.shutdown().await;
-    let dir = nodes.dirs[2].path();
-    let again = StoreConfig { listen, formats, ..member_config(dir, 3) };
-    let started = start_configured(again).await?;
-    started.server.ready().await;
-    nodes.stores.push(started);
+    let dir = nodes.dirs[index].path();
+    let again = StoreConfig { listen, formats, ..member_config(dir, index as u64 + 1) };
+    nodes.stores.insert(index, start_configured(again).await?);
     Ok(())
 }
 
@@ -117,5 +128,56 @@ async fn every_node_has_the_newest_format_when_a_cluster_is_created() {
     for store in &nodes.stores {
         assert_eq!(store.server.node().replicas.active_format(), Formats::OF_THIS_BUILD.newest);
     }
+    nodes.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repeated_init_leaves_the_way_back_to_the_old_release() {
+    let previous = Formats { newest: Formats::OF_THIS_BUILD.newest - 1, ..Formats::OF_THIS_BUILD };
+    for old in [OLD, previous] {
+        let mut nodes = TestStores::start_with_formats([old; 3]).await;
+        for index in 0..3 {
+            restart(&mut nodes, index, Formats::OF_THIS_BUILD).await.unwrap();
+        }
+        let init = nodes.init_request();
+        for store in &mut nodes.stores {
+            store.server.ready().await;
+            retry_unavailable(async || store.cluster.init_cluster(init.clone()).await).await;
+        }
+        let plan = v1::UpgradeRequest { to_format: 0, dry_run: true };
+        let formats = retry_unavailable(async || nodes.stores[0].cluster.upgrade(plan).await).await;
+        assert_eq!(formats.into_inner().format_before, old.newest);
+        restart_third(&mut nodes, old).await.expect("the old release starts");
+        nodes.shutdown().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_founding_that_was_interrupted_ends_in_the_newest_format() {
+    let mut nodes = TestStores::default();
+    let disks = [(); 3].map(|()| GatedFiles::default());
+    for (disk, node_id) in disks.iter().zip(1..) {
+        let dir = tempfile::tempdir().unwrap();
+        let formats = Formats::OF_THIS_BUILD;
+        let config = StoreConfig { formats, ..member_config(dir.path(), node_id) };
+        nodes.push(start_on(Arc::new(disk.clone()), config).await.unwrap(), dir);
+    }
+    let init = nodes.init_request();
+    let blocked = disks[2].block_syncs();
+    let mut founder = nodes.stores[0].cluster.clone();
+    let has_begun = async || nodes.stores[0].server.node().replicas.shard_count().is_some();
+    tokio::select! {
+        ended = founder.init_cluster(init.clone()) => panic!("{ended:?}"),
+        () = wait_until("the founding has begun", has_begun) => {}
+    }
+    restart(&mut nodes, 0, Formats::OF_THIS_BUILD).await.unwrap();
+    drop(blocked);
+
+    retry_unavailable(async || nodes.stores[0].cluster.init_cluster(init.clone()).await).await;
+    let replicas = &nodes.stores[0].server.node().replicas;
+    wait_until("the format is raised", async || {
+        replicas.active_format() == Formats::OF_THIS_BUILD.newest
+    })
+    .await;
     nodes.shutdown().await;
 }
