@@ -114,6 +114,10 @@ impl BackgroundBudget {
         Self { is_simulated, ..Self::default() }
     }
 
+    pub(crate) fn is_simulated(&self) -> bool {
+        self.is_simulated
+    }
+
     pub(crate) fn set_embedded(&self) {
         self.is_embedded.store(true, Relaxed);
     }

@@ -22,6 +22,7 @@
 // | `log` | the append log, which all groups of a process share |
 // | `storage` | the files beside the log: checkpoints, message bodies, message ids, backups |
 // | `shard` | one group: its state with its part of the log and its files |
+// | `read_pool` | the threads on which clients' reads wait for the disk |
 // | `budget` | how background work yields to clients |
 // | `compaction` | when the space of deleted data is given back |
 // | `store` | the embedded library: one shard, with group commit for calling threads |
@@ -62,6 +63,8 @@ pub mod os;
 pub mod planted;
 mod position;
 mod prefetch;
+#[doc(hidden)]
+pub mod read_pool;
 mod redacted;
 mod reply;
 mod shard;

@@ -188,6 +188,13 @@ impl Log {
         &self.shared().budget
     }
 
+    /// The threads for clients' reads from the files in the log's directory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn read_pool(&self) -> &Arc<crate::read_pool::ReadPool> {
+        &self.shared().read_pool
+    }
+
     /// The disk id, which was assigned when the log was created.
     #[must_use]
     pub fn disk_id(&self) -> [u8; 16] {

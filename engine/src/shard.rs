@@ -22,6 +22,7 @@
 
 mod change_queue;
 mod checkpoint;
+mod client_reads;
 mod compact;
 mod current_session_index;
 mod damage;

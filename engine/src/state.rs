@@ -46,6 +46,7 @@ pub(crate) use messaging::dedup::{
 };
 pub use messaging::device_keys::{LoginStatus, PublishedKeyStatus};
 pub use messaging::logins::RevokedSessions;
+pub(crate) use messaging::mailboxes::MailboxPage;
 pub use messaging::mailboxes::MailboxStat;
 pub(crate) use messaging::revocations::{Revocations, decode_revocations, encode_revocations};
 pub use messaging::sessions::{CompactUserPresence, UserPresence};

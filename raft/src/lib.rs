@@ -60,7 +60,6 @@ pub mod executor;
 mod group;
 mod hand_over;
 mod health;
-mod large_values;
 pub mod limits;
 mod local_node;
 mod node;
@@ -96,8 +95,6 @@ pub use group::membership::ReplicationProgress;
 pub use group::receive::ReceiveError;
 pub use group::status::{GroupStatus, ReplicaRole};
 pub use health::{HealthFinding, Sickness};
-#[doc(hidden)]
-pub use large_values::load_large_value;
 pub use local_node::NodeOptions;
 pub use node::Node;
 pub use propose::proposer::ProposerStats;

@@ -230,8 +230,10 @@ pub const STEP_REPLY_BYTES_MAX: usize = 12 << 20;
 pub(crate) const STEP_ANSWER_TIME: Duration = Duration::from_secs(1);
 /// Maximum number of requests that wait in an executor. As many may wait before it.
 pub(crate) const STEP_REQUESTS_MAX: usize = 16_384;
-/// Maximum number of steps of one shard that run on threads of their own.
+/// Maximum number of scripts of one shard that run on threads of their own.
 pub(crate) const SLOW_STEPS_MAX: usize = 32;
+/// The same for other steps. They end soon, so more threads would only take more memory.
+pub(crate) const LARGE_STEPS_MAX: usize = 8;
 /// An executor lets other tasks run after this time.
 pub(crate) const EXECUTOR_TURN: Duration = Duration::from_millis(1);
 /// A round with this many bytes of stored replies is full. It logs as many for the reads before it.

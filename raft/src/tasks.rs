@@ -7,9 +7,10 @@
 //! run with several threads could not be repeated exactly. A simulation therefore runs the work on
 //! its only thread. The work is short, because the simulated disk is in memory.
 
-use std::any::Any;
+use std::{any::Any, sync::Arc};
 
 use futures::future::BoxFuture;
+use switchboard_engine::Shard;
 use tokio::sync::watch::{Receiver, error::RecvError};
 use tokio::task::{JoinError, JoinHandle};
 
@@ -84,6 +85,16 @@ pub(crate) async fn run_or_panic<T: Send + 'static>(
         Err(error) if error.is_cancelled() => std::future::pending().await,
         Err(error) => std::panic::resume_unwind(error.into_panic()),
     }
+}
+
+/// Runs a client's read of about `bytes` from the files of `shard`. Raft's own work never waits for
+/// the threads of such reads.
+pub(crate) async fn run_client_read<T: Send + 'static>(
+    shard: Arc<Shard>,
+    bytes: usize,
+    read: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    if has_threads() { shard.read_pool().run(bytes, read).await } else { run_or_panic(read).await }
 }
 
 /// False in a simulation, where no thread can wait for another.

@@ -7,6 +7,7 @@
 //! No part of a map leaves the engine: readers get copies. A caller can keep bytes after the store is
 //! closed, and the next owner of the directory reuses and truncates its files.
 
+use std::borrow::Cow;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
@@ -17,7 +18,8 @@ use bytes::Bytes;
 use memmap2::{Mmap, MmapMut};
 
 use super::FileHandle;
-use crate::os::read_pages;
+use crate::os::{are_pages_cached, read_pages};
+use crate::read_pool::{copy_to_buffer, take_buffer};
 
 /// Maps `file` read-only for as long as any part of the returned bytes is alive.
 ///
@@ -91,25 +93,44 @@ impl FileMap {
         }
     }
 
+    /// True if [`Self::read`] will not wait for the disk.
+    pub(crate) fn is_in_memory(&self, range: Range<usize>) -> bool {
+        let Self::Mapped { bytes, parts_read } = self else { return false };
+        let Some(wanted) = bytes.get(range.clone()) else { return false };
+        let parts_read = parts_read.load(Ordering::Relaxed);
+        let mut parts = find_parts(bytes, &range);
+        parts.all(|part| parts_read & (1 << part) != 0) && are_pages_cached(wanted)
+    }
+
     /// Copies the bytes in `range`. Returns `None` if `range` extends past the end of the file.
     pub(crate) fn read(&self, range: Range<usize>) -> io::Result<Option<Bytes>> {
-        let Self::Mapped { bytes, parts_read } = self else { return self.read_once(range) };
-        let Some(wanted) = bytes.get(range.clone()) else { return Ok(None) };
-        let part_bytes = bytes.len().div_ceil(PARTS).max(1);
-        for part in range.start / part_bytes..range.end.div_ceil(part_bytes) {
-            let start = part * part_bytes;
-            let bit = 1 << part;
-            if parts_read.load(Ordering::Relaxed) & bit != 0 {
-                continue;
-            }
-            let end = bytes.len().min(start + part_bytes);
-            if read_pages(&bytes[start..end]).is_err() {
-                // The damaged sector may lie elsewhere in this part.
-                return self.read_once(range);
-            }
-            parts_read.fetch_or(bit, Ordering::Relaxed);
+        match self.load_parts(&range) {
+            Some(loaded) => Ok(Some(copy_to_buffer(loaded))),
+            None => self.read_once(range),
         }
-        Ok(Some(Bytes::copy_from_slice(wanted)))
+    }
+
+    /// Like [`Self::read`], for bytes that the caller does not keep.
+    pub(crate) fn borrow(&self, range: Range<usize>) -> io::Result<Option<Cow<'_, [u8]>>> {
+        match self.load_parts(&range) {
+            Some(loaded) => Ok(Some(Cow::Borrowed(loaded))),
+            None => Ok(self.read_once(range)?.map(|copy| Cow::Owned(copy.into()))),
+        }
+    }
+
+    /// Returns the bytes in `range` once their parts are loaded. A failure does not mean that they
+    /// are unreadable, because a damaged sector may lie elsewhere in a part.
+    fn load_parts(&self, range: &Range<usize>) -> Option<&[u8]> {
+        let Self::Mapped { bytes, parts_read } = self else { return None };
+        let wanted = bytes.get(range.clone())?;
+        for part in find_parts(bytes, range) {
+            let bit = 1 << part;
+            if parts_read.load(Ordering::Relaxed) & bit == 0 {
+                read_pages(bytes.chunks(measure_part(bytes)).nth(part)?).ok()?;
+                parts_read.fetch_or(bit, Ordering::Relaxed);
+            }
+        }
+        Some(wanted)
     }
 
     /// Like [`Self::read`], but loads nothing beyond `range` from the disk.
@@ -121,15 +142,32 @@ impl FileMap {
             Self::Mapped { bytes, .. } => {
                 let wanted = &bytes[range];
                 read_pages(wanted)?;
-                Ok(Some(Bytes::copy_from_slice(wanted)))
+                Ok(Some(copy_to_buffer(wanted)))
             }
-            Self::Unmapped { file, .. } => {
-                let mut copy = vec![0; range.len()];
-                let read = file.read_at(&mut copy, range.start as u64)?;
-                Ok((read == copy.len()).then(|| copy.into()))
-            }
+            Self::Unmapped { file, .. } => read_exactly(&**file, range.start as u64, range.len()),
         }
     }
+}
+
+fn measure_part(file: &[u8]) -> usize {
+    file.len().div_ceil(PARTS).max(1)
+}
+
+fn find_parts(file: &[u8], range: &Range<usize>) -> Range<usize> {
+    let part_bytes = measure_part(file);
+    range.start / part_bytes..range.end.div_ceil(part_bytes)
+}
+
+/// Reads without a map. Returns `None` if the file is too short.
+pub(crate) fn read_exactly(
+    file: &dyn FileHandle,
+    offset: u64,
+    len: usize,
+) -> io::Result<Option<Bytes>> {
+    let mut copy = take_buffer(len);
+    copy.resize(len, 0);
+    let read = file.read_at(&mut copy, offset)?;
+    Ok((read == len).then(|| copy.freeze()))
 }
 
 #[cfg(test)]
@@ -165,6 +203,22 @@ mod tests {
             assert_eq!(error.raw_os_error(), Some(rustix::io::Errno::IO.raw_os_error()));
         }
         assert!(map.read(0..4 * PARTS * page + 1).unwrap().is_none(), "after the end");
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn only_loaded_pages_are_in_memory() {
+        let page = rustix::param::page_size();
+        let mut file = tempfile::tempfile().unwrap();
+        file.write_all(&vec![7; PARTS * page]).unwrap();
+        let map = FileMap::new(map_read_only(&file).unwrap());
+        assert!(!map.is_in_memory(page..2 * page));
+        map.read(0..3 * page).unwrap();
+        let can_tell = are_pages_cached(&[0]);
+        assert_eq!(map.is_in_memory(page + 1..3 * page), can_tell);
+        // This drops the last of those pages from the cache, on any file system.
+        file.set_len(2 * page as u64).unwrap();
+        assert!(!map.is_in_memory(page + 1..3 * page));
     }
 
     #[test]

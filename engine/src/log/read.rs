@@ -104,6 +104,16 @@ impl PinnedEntry {
         }
     }
 
+    /// True if [`Self::part`] will not wait for the disk.
+    pub(crate) fn is_part_in_memory(&self, offset: usize, len: usize) -> bool {
+        match &self.entry.source {
+            PayloadSource::Memory(_) => true,
+            PayloadSource::Segment(segment, location) => {
+                segment.is_in_memory(location.payload_offset(offset), len)
+            }
+        }
+    }
+
     /// Prefetches what [`Self::part`] will return.
     pub(crate) fn prefetch_part(&self, offset: usize, len: usize) {
         match &self.entry.source {

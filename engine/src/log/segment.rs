@@ -19,7 +19,7 @@ use bytes::Bytes;
 use super::error::{FileError, ReadError};
 use super::limits::RECORD_HEADER_BYTES;
 use super::record::{PayloadKind, RawRecord, RecordKind};
-use crate::fs::map::FileMap;
+use crate::fs::map::{FileMap, read_exactly};
 use crate::fs::{FileHandle, Files};
 use crate::{EntryPayload, GroupId, LogId};
 
@@ -113,12 +113,15 @@ impl Segment {
             let read = read.map_err(|e| FileError::new("read", &self.file.path, e))?;
             return read.ok_or_else(|| corrupt("file is truncated"));
         }
-        let mut bytes = vec![0; len];
-        let read = self.file.handle.read_at(&mut bytes, offset);
-        match read.map_err(|e| FileError::new("read", &self.file.path, e))? {
-            read if read == len => Ok(bytes.into()),
-            _ => Err(corrupt("file is truncated")),
-        }
+        let read = read_exactly(&*self.file.handle, offset, len);
+        let read = read.map_err(|e| FileError::new("read", &self.file.path, e))?;
+        read.ok_or_else(|| corrupt("file is truncated"))
+    }
+
+    /// True if [`Self::read`] will not wait for the disk.
+    pub(super) fn is_in_memory(&self, offset: u64, len: usize) -> bool {
+        let start = offset as usize;
+        self.map.get().is_some_and(|map| map.is_in_memory(start..start.saturating_add(len)))
     }
 
     /// Prefetches what [`Self::read`] will copy, if the segment is mapped.

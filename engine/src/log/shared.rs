@@ -17,6 +17,7 @@ use super::segment_pool::SegmentPool;
 use super::signal::ChangeSignal;
 use crate::budget::BackgroundBudget;
 use crate::fs::{FileLock, Files, lacks_space};
+use crate::read_pool::ReadPool;
 
 pub(super) struct LogShared {
     pub(super) files: Arc<dyn Files>,
@@ -32,6 +33,7 @@ pub(super) struct LogShared {
     pub(super) queue_changed: ChangeSignal,
     pub(super) segment_pool: SegmentPool,
     pub(super) budget: Arc<BackgroundBudget>,
+    pub(super) read_pool: Arc<ReadPool>,
     /// Size of the newest segment file, if recovery found it truncated.
     pub(super) truncated_bytes: Option<u64>,
     /// See [`Log::reserve_for_checkpoint`](super::Log::reserve_for_checkpoint).

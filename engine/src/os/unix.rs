@@ -27,7 +27,7 @@ fn uses_linux_calls() -> bool {
 /// The memory of the data that was written to a socket and that its peer has not taken yet. It is at
 /// least the length of that data.
 #[cfg(target_os = "linux")]
-pub fn count_queued_socket_bytes(socket: &File) -> io::Result<u64> {
+pub fn count_queued_socket_bytes(socket: impl std::os::fd::AsFd) -> io::Result<u64> {
     use rustix::ioctl::{Getter, Opcode, ioctl};
 
     const SIOCOUTQ: Opcode = 0x5411;
@@ -192,6 +192,28 @@ pub(crate) fn read_pages(bytes: &[u8]) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// True if the page cache is known to have all pages behind `bytes`, a slice of a memory map. Only
+/// Linux tells that.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
+pub(crate) fn are_pages_cached(bytes: &[u8]) -> bool {
+    #[cfg(all(target_os = "linux", not(miri)))]
+    if uses_linux_calls() {
+        // SAFETY: the signature is that of `sys/mman.h`.
+        unsafe extern "C" {
+            fn mincore(start: *const u8, len: usize, states: *mut u8) -> std::ffi::c_int;
+        }
+        let page_bytes = rustix::param::page_size();
+        let before = bytes.as_ptr().addr() % page_bytes;
+        let start = bytes.as_ptr().wrapping_sub(before);
+        let len = before + bytes.len();
+        let mut states = smallvec::SmallVec::<[u8; 512]>::from_elem(0, len.div_ceil(page_bytes));
+        // SAFETY: the call reads no page, and writes one byte for each page into `states`.
+        let code = unsafe { mincore(start, len, states.as_mut_ptr()) };
+        return code == 0 && states.iter().all(|state| state & 1 == 1);
+    }
+    false
 }
 
 /// Asks for huge pages. Without them reads are slower, but correct.

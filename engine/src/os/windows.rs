@@ -110,6 +110,10 @@ pub(crate) fn read_pages(_bytes: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
+pub(crate) fn are_pages_cached(_bytes: &[u8]) -> bool {
+    false
+}
+
 pub(crate) fn advise_huge_pages(_map: &MmapMut) {}
 
 /// # Safety

@@ -8,10 +8,11 @@ use super::{FetchError, Shard};
 use crate::{
     DeviceId, MessageKind,
     command::RecordHead,
+    dates::Calendar,
     limits::{FETCH_BYTES_MAX, FETCH_MESSAGES_MAX},
     log::PinnedEntry,
     redacted::redacted_debug,
-    state::{MessageLocation, QueuedMessage},
+    state::{MailboxPage, MessageLocation, QueuedMessage, ReplicatedState},
     storage::body_files::MappedBodyFile,
 };
 
@@ -72,6 +73,35 @@ pub(super) enum PinnedBody {
     InBodyFile(Arc<MappedBodyFile>),
 }
 
+/// The part of a mailbox that a fetch asks for.
+#[derive(Clone, Copy)]
+pub(super) struct PageBounds {
+    pub(super) after_seq: u64,
+    pub(super) messages_max: usize,
+    pub(super) bytes_max: usize,
+    pub(super) now_ms: u64,
+}
+
+impl PageBounds {
+    /// Lists the messages of the page, each with the result of `pin`.
+    pub(super) fn visit<P, E>(
+        self,
+        state: &ReplicatedState,
+        device: &DeviceId,
+        pin: impl FnMut(&QueuedMessage) -> Result<P, E>,
+    ) -> Result<(MailboxPage<P>, Calendar), E> {
+        let page = state.mailboxes().read_mailbox_page(
+            device,
+            self.after_seq,
+            self.messages_max.min(FETCH_MESSAGES_MAX),
+            self.bytes_max.min(FETCH_BYTES_MAX),
+            self.now_ms,
+            pin,
+        )?;
+        Ok((page, state.calendar()))
+    }
+}
+
 impl Shard {
     /// Reads messages with a seq above `after_seq`: at most `messages_max` messages and `bytes_max`
     /// bytes of bodies, but at least one message if there is any. The limits are capped at 1,024
@@ -114,20 +144,11 @@ impl Shard {
         bytes_max: usize,
         now_ms: u64,
     ) -> Result<(Page, bool), FetchError> {
-        let messages_max = messages_max.min(FETCH_MESSAGES_MAX);
-        let bytes_max = bytes_max.min(FETCH_BYTES_MAX);
+        let bounds = PageBounds { after_seq, messages_max, bytes_max, now_ms };
         let (slice, calendar) = loop {
             let state = self.state.load();
-            let pin = |message: &QueuedMessage| self.pin_body(message);
-            match state.mailboxes().read_mailbox_page(
-                device,
-                after_seq,
-                messages_max,
-                bytes_max,
-                now_ms,
-                pin,
-            ) {
-                Ok(slice) => break (slice, state.calendar()),
+            match bounds.visit(&state, device, |message| self.pin_body(message)) {
+                Ok(pinned) => break pinned,
                 // An import has replaced the state meanwhile and may have removed the files of the
                 // old state. The loop repeats only after another import, and imports are rare.
                 Err(_) if !Arc::ptr_eq(&state, &self.state()) => {}
@@ -137,6 +158,14 @@ impl Shard {
                 }
             }
         };
+        self.read_pinned_page(slice, calendar)
+    }
+
+    pub(super) fn read_pinned_page(
+        &self,
+        slice: MailboxPage<PinnedBody>,
+        calendar: Calendar,
+    ) -> Result<(Page, bool), FetchError> {
         // Records in the log lie far apart. In a body file, those of a mailbox are neighbours.
         for (queued, pinned) in &slice.messages {
             if let PinnedBody::InLog(entry) = pinned
@@ -172,9 +201,16 @@ impl Shard {
                 }
             }
         };
-        let Some((record, pinned)) = found else { return Ok(None) };
-        let StoredMessage { seq, body, .. } = self.read_message(&record, &pinned)?;
-        Ok(Some(PublishedKeys { published_at: seq, keys: body }))
+        found.map(|(record, pinned)| self.read_pinned_keys(&record, &pinned)).transpose()
+    }
+
+    pub(super) fn read_pinned_keys(
+        &self,
+        record: &QueuedMessage,
+        pinned: &PinnedBody,
+    ) -> Result<PublishedKeys, FetchError> {
+        let StoredMessage { seq, body, .. } = self.read_message(record, pinned)?;
+        Ok(PublishedKeys { published_at: seq, keys: body })
     }
 
     /// Keeps a message's record readable while a checkpoint moves it or removes its file.

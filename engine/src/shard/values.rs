@@ -20,6 +20,7 @@ use crate::{
         VALUE_PAGE_MAX,
     },
     os::release_freed_memory,
+    read_pool::copy_to_buffer,
     state::{DefragmentationProgress, ScanDirection, ValuePage, ValueSnapshot, ValueSubscription},
     value::{
         FileLocation, NameRange, NamespaceStats, Value, ValueChange, ValueInfo, ValueKey,
@@ -85,9 +86,10 @@ impl Shard {
         let len = record.data_len();
         Ok(Some(if file == 0 {
             let index = Position::clamped(record.version()).index();
-            // A copy, because a value that the caller keeps must not keep a segment from being reused.
             let entry = self.log.pin_entry(self.group, index)?;
-            Bytes::copy_from_slice(&entry.part(offset as usize, len, crc)?)
+            let part = entry.part(offset as usize, len, crc)?;
+            // A value that the caller keeps must not keep its whole entry in memory.
+            if entry.is_cached() { copy_to_buffer(&part) } else { part }
         } else {
             self.body_files.read_record(&*self.body_files.map_file(file)?, offset, len, crc)?
         }))

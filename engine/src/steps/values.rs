@@ -236,7 +236,7 @@ impl<'a> StepValues<'a> {
     fn load(&self, info: ValueInfo, version: u64) -> Result<Bytes, StepHalt> {
         let key = info.0.key();
         let loaded = match self.loaded {
-            _ if self.context.may_block => {
+            _ if self.context.may_block || self.shard.is_value_in_memory(&info) => {
                 self.shard.load_value(info).map_err(StepHalt::Unreadable)?
             }
             Some(loaded) => Some(loaded.clone()),

@@ -45,6 +45,7 @@ use crate::{
     value::FileLocation,
 };
 
+pub(crate) use self::blocks::measure_read_buffer;
 pub(crate) use reader::{MappedBodyFile, find_damage};
 pub(crate) use writer::BodyFileWriter;
 
@@ -145,10 +146,15 @@ impl BodyFiles {
         self.dir.join(format!("{number:010}{SUFFIX}"))
     }
 
+    /// `None` unless the file is mapped already.
+    pub(crate) fn find_map(&self, number: u32) -> Option<Arc<MappedBodyFile>> {
+        self.maps.lock().by_number.get(&number).cloned()
+    }
+
     /// Maps a whole file into memory.
     pub(crate) fn map_file(&self, number: u32) -> Result<Arc<MappedBodyFile>, BodyError> {
-        if let Some(mapped) = self.maps.lock().by_number.get(&number) {
-            return Ok(mapped.clone());
+        if let Some(mapped) = self.find_map(number) {
+            return Ok(mapped);
         }
         let _mapping = self.mapping.read();
         let path = self.path(number);

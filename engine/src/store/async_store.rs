@@ -6,7 +6,9 @@ use super::{
     AsyncValueWatch, AsyncValues, BackendFuture, Store, StoreError, ValueBackend, ValueError,
     Values, directory::Directory, process::unblock, scope::ValueScope, values::check_reply,
 };
-use crate::{Command, Expiry, Value, ValueKey, ValueReply};
+use crate::{
+    Command, Expiry, Value, ValueKey, ValueReply, storage::body_files::measure_read_buffer,
+};
 
 /// A [`Store`] whose calls are futures, for any async runtime. Clones share the store. It has all calls
 /// of [`AsyncValues`].
@@ -173,16 +175,41 @@ impl EmbeddedBackend {
         name: ValueKey,
         call: impl FnOnce(Values<'_>, &[u8]) -> Result<T, ValueError> + Send + 'static,
     ) -> BackendFuture<'_, T> {
+        Box::pin(unblock(self.bind_call(name, call)))
+    }
+
+    /// Prepares `call` for another thread, where it does not keep the store open until it starts.
+    fn bind_call<T, F: FnOnce(Values<'_>, &[u8]) -> Result<T, ValueError>>(
+        &self,
+        name: ValueKey,
+        call: F,
+    ) -> impl FnOnce() -> Result<T, ValueError> + use<T, F> {
         let store = Arc::downgrade(&self.store);
         let pooled_reads = self.store.pooled_reads.clone();
-        Box::pin(unblock(move || {
+        move || {
             let _running = pooled_reads.read();
             let store = store.upgrade().ok_or(StoreError::Closed)?;
             let (user, namespace, key) = name.parts();
             let user = if user.is_empty() { None } else { Some(user) };
             let scope = ValueScope { user, namespace };
             call(Values { store: &store, scope }, key)
-        }))
+        }
+    }
+
+    /// Reads a value that [`Self::get_now`] has not returned: it is large, or has just expired.
+    async fn load(&self, key: ValueKey) -> Result<Option<Value>, ValueError> {
+        let shard = &self.store.shard;
+        let get = |values: Values<'_>, key: &[u8]| values.get(key);
+        match shard.peek_value(&key).filter(|info| self.store.is_live(info)) {
+            Some(info) if shard.is_value_in_memory(&info) => {
+                Ok(shard.load_value(info).map_err(StoreError::from)?)
+            }
+            Some(info) => {
+                let bytes = measure_read_buffer(info.size());
+                shard.read_pool().run(bytes, self.bind_call(key, get)).await
+            }
+            None => self.unblock(key, get).await,
+        }
     }
 
     /// Like [`Self::unblock`], for a call that reads many values.
@@ -222,7 +249,7 @@ impl ValueBackend for EmbeddedBackend {
             self.store.committer.dropped_writes.wait(Some(&key)).await;
             match self.get_now(&key) {
                 Some(found) => Ok(found),
-                None => self.unblock(key, |values, key| values.get(key)).await,
+                None => self.load(key).await,
             }
         })
     }

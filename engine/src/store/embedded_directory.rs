@@ -221,13 +221,25 @@ impl DirectoryBackend for EmbeddedDirectory {
         after_seq: u64,
         _position: u64,
     ) -> DirectoryFuture<'static, Page> {
-        Box::pin(unblock(move || {
-            self.with_committer(|committer| {
-                let messages_max = DIRECTORY_PAGE_MESSAGES;
-                let bytes_max = DIRECTORY_PAGE_BYTES;
-                Ok(committer.fetch(&device, after_seq, messages_max, bytes_max)?)
-            })
-        }))
+        let messages_max = DIRECTORY_PAGE_MESSAGES;
+        let bytes_max = DIRECTORY_PAGE_BYTES;
+        Box::pin(async move {
+            let (pool, disk_bytes) = self.with_committer(|committer| {
+                let shard = &committer.shard;
+                let bytes = shard.measure_page_on_disk(&device, after_seq, messages_max, bytes_max);
+                Ok((shard.read_pool().clone(), bytes))
+            })?;
+            let fetch = move || {
+                self.with_committer(|it| {
+                    Ok(it.fetch(&device, after_seq, messages_max, bytes_max)?)
+                })
+            };
+            match disk_bytes {
+                Some(bytes) => pool.run(bytes, fetch).await,
+                // The fetch may have to commit an expiry.
+                None => unblock(fetch).await,
+            }
+        })
     }
 
     fn ack(&self, device: DeviceId, epoch: u64, seq: u64) -> DirectoryFuture<'_, bool> {

@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
 use switchboard_engine::{
-    Value,
+    Shard, Value,
     steps::{OriginId, StepHalt, StepValues},
 };
 use tokio::{sync::oneshot, time::Instant};
@@ -22,7 +22,7 @@ use super::{
     slow::{SharedKeys, SlowLane, SlowStep, StepOutput, run_step},
     stored_replies::{RoundNumber, StoredReply},
 };
-use crate::{large_values::load_large_value, limits, planted_bugs};
+use crate::{limits, planted_bugs, tasks};
 
 /// An answer with this many bytes takes no further reply.
 const STEP_ANSWER_BYTES: usize = 1 << 20;
@@ -231,7 +231,10 @@ impl ActiveRequest {
                 }
                 Some(StepHalt::NeedsFile(info)) => {
                     let shard = turn.rounds.leader.shard.clone();
-                    let read = async { load_large_value(shard, info).await.ok().flatten() };
+                    let bytes = Shard::measure_value_read(&info);
+                    let read = tasks::run_client_read(shard.clone(), bytes, move || {
+                        shard.load_value(info).ok().flatten()
+                    });
                     self.detour = Some(StepDetour::File(Box::pin(read)));
                 }
                 Some(StepHalt::NeedsThread) => self.detour = Some(self.move_to_thread(output)),

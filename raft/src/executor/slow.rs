@@ -23,14 +23,17 @@ use switchboard_engine::{
     Shard, ValueKey,
     steps::{PendingEffects, PendingRounds, StepContext, StepHalt, StepValues},
 };
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{
     StepBatch, StepRefusal,
     clock::{StepClock, StepTime},
     held_keys::{HeldKeys, KeyHold},
 };
-use crate::{limits::SLOW_STEPS_MAX, tasks};
+use crate::{
+    limits::{LARGE_STEPS_MAX, SLOW_STEPS_MAX},
+    tasks,
+};
 
 /// The replies to neighbouring steps share a buffer of this size.
 const REPLY_BUFFER_BYTES: usize = 8 << 10;
@@ -85,7 +88,7 @@ pub(super) struct SlowLane {
 
 impl SlowLane {
     pub(super) fn new(shard: Arc<Shard>) -> Self {
-        let threads = Arc::new(Semaphore::new(SLOW_STEPS_MAX));
+        let threads = Arc::new(Semaphore::new(LARGE_STEPS_MAX));
         let script_threads = Arc::new(Semaphore::new(SLOW_STEPS_MAX));
         Self { shard, reserved: HeldKeys::default(), threads, script_threads }
     }
@@ -106,11 +109,21 @@ impl Drop for Reservation {
     }
 }
 
+enum StepThread {
+    Own(OwnedSemaphorePermit),
+    /// A step that waits for the disk must not take a thread from those that only compute.
+    ReadPool {
+        bytes: usize,
+    },
+}
+
 pub(super) struct SlowStep {
     steps: Arc<dyn StepBatch>,
     index: usize,
     pub(super) keys: SharedKeys,
     reservation: Option<Reservation>,
+    /// What the step will read from the disk, if anything. It is measured once.
+    disk_bytes: Option<Option<usize>>,
     run: Option<MaybeDone<BoxFuture<'static, SlowResult>>>,
 }
 
@@ -119,7 +132,7 @@ impl SlowStep {
     pub(super) fn new(steps: Arc<dyn StepBatch>, index: usize, attempt: &PendingEffects) -> Self {
         let mut keys = HashSet::from_iter(steps.list_keys(index));
         keys.extend(attempt.keys().cloned());
-        Self { steps, index, keys: Arc::new(keys), reservation: None, run: None }
+        Self { steps, index, keys: Arc::new(keys), reservation: None, disk_bytes: None, run: None }
     }
 
     fn list_keys(&self) -> Vec<ValueKey> {
@@ -173,14 +186,12 @@ impl SlowStep {
 
     /// `None` if all threads are taken.
     fn start(
-        &self,
+        &mut self,
         lane: &SlowLane,
         context: StepContext,
         clock: &mut StepClock,
     ) -> Option<BoxFuture<'static, SlowResult>> {
-        let threads =
-            if self.steps.has_script(self.index) { &lane.script_threads } else { &lane.threads };
-        let permit = threads.clone().try_acquire_owned().ok()?;
+        let thread = self.choose_thread(lane)?;
         let shard = lane.shard.clone();
         let steps = self.steps.clone();
         let index = self.index;
@@ -197,6 +208,23 @@ impl SlowStep {
             let halt = run_step(&*steps, index, &mut values, &mut output.time, &mut output.reply);
             (output, halt)
         };
-        Some(Box::pin(tasks::run_or_panic(run).inspect(|_| drop(permit))))
+        Some(match thread {
+            StepThread::Own(permit) => Box::pin(tasks::run_or_panic(run).inspect(|_| drop(permit))),
+            StepThread::ReadPool { bytes } => {
+                Box::pin(tasks::run_client_read(lane.shard.clone(), bytes, run))
+            }
+        })
+    }
+
+    /// `None` if all threads are taken. A script stays out of the pool, because it may run for seconds.
+    fn choose_thread(&mut self, lane: &SlowLane) -> Option<StepThread> {
+        if self.steps.has_script(self.index) {
+            return lane.script_threads.clone().try_acquire_owned().ok().map(StepThread::Own);
+        }
+        let measure = || lane.shard.measure_values_on_disk(self.keys.iter());
+        match *self.disk_bytes.get_or_insert_with(measure) {
+            Some(bytes) => Some(StepThread::ReadPool { bytes }),
+            None => lane.threads.clone().try_acquire_owned().ok().map(StepThread::Own),
+        }
     }
 }

@@ -27,12 +27,23 @@ pub struct Allocator;
 /// mimalloc keeps freed pages for about this long, in case they are needed again.
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// With huge pages, each thread takes megabytes for each size of block that it has used. A machine with
+/// up to this much memory cannot afford that, and its data is too small to gain much from them.
+const SMALL_MACHINE_BYTES: u64 = 2 << 30;
+
 // SAFETY: the signature is that of `mimalloc.h`, and any thread may call the function at any time.
 unsafe extern "C" {
     safe fn mi_collect(force: bool);
 }
 
 impl Allocator {
+    /// Turns transparent huge pages off for this process, if its machine or container is small.
+    pub fn fit_to_machine(memory_bytes: u64) {
+        if memory_bytes <= SMALL_MACHINE_BYTES {
+            disable_huge_pages();
+        }
+    }
+
     /// Starts a thread that gives freed memory back to the system. By itself, mimalloc does that only
     /// while the process allocates.
     ///
@@ -49,6 +60,24 @@ impl Allocator {
         thread::Builder::new().name("purge-memory".into()).spawn(purge).map(drop)
     }
 }
+
+#[cfg(target_os = "linux")]
+fn disable_huge_pages() {
+    use std::ffi::{c_int, c_ulong};
+
+    const PR_SET_THP_DISABLE: c_int = 41;
+    const ON: c_ulong = 1;
+    const UNUSED: c_ulong = 0;
+    // SAFETY: the signature is that of `sys/prctl.h`.
+    unsafe extern "C" {
+        fn prctl(option: c_int, ...) -> c_int;
+    }
+    // SAFETY: this option takes only numbers. If it is refused, the process just takes more memory.
+    unsafe { prctl(PR_SET_THP_DISABLE, ON, UNUSED, UNUSED, UNUSED) };
+}
+
+#[cfg(not(target_os = "linux"))]
+fn disable_huge_pages() {}
 
 #[inline]
 fn is_plain(size: usize, align: usize) -> bool {
@@ -147,6 +176,20 @@ mod tests {
             }
         };
         std::thread::spawn(check).join().unwrap();
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn only_a_small_machine_turns_huge_pages_off() {
+        let read_setting = || {
+            let status = std::fs::read_to_string("/proc/self/status").unwrap();
+            status.lines().find_map(|line| Some(line.strip_prefix("THP_enabled:")?.trim() == "1"))
+        };
+        let before = read_setting();
+        Allocator::fit_to_machine(SMALL_MACHINE_BYTES + 1);
+        assert_eq!(read_setting(), before);
+        Allocator::fit_to_machine(SMALL_MACHINE_BYTES);
+        assert_ne!(read_setting(), Some(true));
     }
 
     #[test]

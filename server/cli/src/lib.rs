@@ -20,6 +20,12 @@ use switchboard_output::{CommandError, OutputFormat};
 
 use crate::command::{block_on, block_on_with_shutdown_timeout};
 
+/// The memory of the machine or container of this process. `None` if the system does not tell it.
+#[must_use]
+pub fn find_memory_bytes() -> Option<u64> {
+    switchboard_engine::MachineMemory::find("/".as_ref()).total_bytes()
+}
+
 /// How the binary was built.
 #[derive(Clone, Copy, Debug)]
 pub struct BuildInfo {

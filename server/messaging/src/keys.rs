@@ -162,15 +162,9 @@ impl KeyDirectory {
         device: DeviceId,
     ) -> Result<Option<(u64, DeviceKeys)>, Status> {
         let group = self.replicas.replica_for_user(&device.user)?;
-        let shard = group.shard().clone();
         let user = device.user.clone();
-        // Keys may have to be read from the disk, which blocks.
-        let read = tokio::task::spawn_blocking(move || shard.published_keys(&device));
-        let published = match read.await {
-            Ok(Ok(published)) => published,
-            Ok(Err(error)) => return Err(errors::unreadable_message(&group, &error)),
-            Err(error) => return Err(errors::internal(format!("the read task ended: {error}"))),
-        };
+        let read = group.shard().read_keys_for_client(device).await;
+        let published = read.map_err(|error| errors::unreadable_message(&group, &error))?;
         let Some(published) = published else { return check_owner(&group, &user).map(|()| None) };
         let keys = DeviceKeys::decode(published.keys)
             .map_err(|error| errors::internal(format!("published keys are unreadable: {error}")))?;

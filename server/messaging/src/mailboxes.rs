@@ -69,20 +69,18 @@ impl Mailboxes {
         }
         let messages_max = validate::page_messages(request.messages_max) as usize;
         let bytes_max = validate::page_bytes(request.bytes_max) as usize;
-        let shard = group.shard().clone();
         let user = device.user.clone();
         // Applied log time stands still in an idle shard, while messages expire.
         let now_ms = group.known_time_ms().unwrap_or(0);
-        reserve_reply(|| bytes_max.min(shard.stat_at(&device, now_ms).bytes as usize)).await;
-        // Old bodies are read from the disk, which blocks.
-        let read = tokio::task::spawn_blocking(move || {
-            shard.fetch_at(&device, request.after_seq, messages_max, bytes_max, now_ms)
-        });
-        let page = match read.await {
-            Ok(Ok(page)) => page,
-            Ok(Err(error)) => return Err(errors::unreadable_message(&group, &error)),
-            Err(error) => return Err(errors::internal(format!("the fetch task ended: {error}"))),
-        };
+        let read = group.shard().fetch_for_client(
+            device,
+            request.after_seq,
+            messages_max,
+            bytes_max,
+            now_ms,
+        );
+        let page = read.await.map_err(|error| errors::unreadable_message(&group, &error))?;
+        reserve_reply(|| page.messages.iter().map(|message| message.body.len()).sum()).await;
         check_owner(&group, &user)?;
         let messages = page.messages.into_iter().map(|stored| {
             let franked = FrankedMessage::new(&stored.from.user, &user, &stored.body);

@@ -77,6 +77,8 @@ pub(crate) const VALUE_MEMORY_ALARM_PERCENT: u64 = 90;
 pub const VALUE_RESPONSE_BYTES: usize = limits::RESPONSE_BYTES_MAX / 2;
 /// A page of a scan ends with the key that brings its keys above this length.
 pub(crate) const VALUE_PAGE_KEY_BYTES: usize = limits::RESPONSE_BYTES_MAX / 4;
+/// Maximum number of scans that run at the same time. Each takes a thread.
+pub const SCAN_THREADS_MAX: usize = 8;
 /// The size of a page unless the request names one.
 pub const VALUE_PAGE_DEFAULT: u32 = 100;
 /// The Redis port publishes the events of about this many keys after one read of its setting.

@@ -12,6 +12,9 @@ use switchboard_cli::BuildInfo;
 static ALLOCATOR: switchboard_allocator::Allocator = switchboard_allocator::Allocator;
 
 fn main() -> ExitCode {
+    if let Some(memory_bytes) = switchboard_cli::find_memory_bytes() {
+        switchboard_allocator::Allocator::fit_to_machine(memory_bytes);
+    }
     // Without the thread, an idle process only keeps its memory longer.
     let _ = switchboard_allocator::Allocator::start_purging();
     let version = env!("BUILD_VERSION");

@@ -67,6 +67,7 @@ pub(super) fn start(
         FrameWriter::new(active, output, end.offset, end.last_frame_crc, durable_groups);
     let shared = LogShared {
         budget: segment_pool.budget.clone(),
+        read_pool: Arc::default(),
         files,
         dir: dir.to_path_buf(),
         disk_id,

@@ -37,6 +37,7 @@ use crate::{
     state::{ApplyContext, GroupHeader},
 };
 
+pub(crate) use read::MailboxPage;
 pub use read::MailboxStat;
 
 /// The checks that differ between the three commands that store a message.

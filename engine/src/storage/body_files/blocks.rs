@@ -20,7 +20,7 @@ use std::{
     ops::Range,
 };
 
-use bytes::{BufMut, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 
 use super::format::{self, Damage, HEADER_BYTES};
 use crate::{
@@ -30,7 +30,7 @@ use crate::{
 
 /// A block of a body file with this many bytes receives no further records. Larger blocks compress
 /// better, but reading one message decompresses its whole block.
-const BODY_BLOCK_BYTES: usize = 16 * 1024;
+pub(super) const BODY_BLOCK_BYTES: usize = 16 * 1024;
 /// After a block that does not compress, this many blocks are not compressed either.
 const BODY_BLOCKS_SKIPPED: u32 = 15;
 
@@ -237,13 +237,26 @@ pub(super) fn read_array<const N: usize>(file: &dyn FileHandle, offset: u64) -> 
 }
 
 /// Returns the plain bytes of a compressed block; `None` if it is damaged.
-pub(super) fn decompress(stored: &[u8], plain_len: usize) -> Option<Vec<u8>> {
+pub(super) fn decompress(
+    stored: &[u8],
+    plain_len: usize,
+    allocate: fn(usize) -> BytesMut,
+) -> Option<Bytes> {
     if plain_len > PLAIN_BYTES_MAX {
         return None;
     }
-    let mut plain = vec![0; plain_len];
+    let mut plain = allocate(plain_len);
+    plain.resize(plain_len, 0);
     let len = lz4_flex::block::decompress_into(stored, &mut plain).ok()?;
-    (len == plain_len).then_some(plain)
+    (len == plain_len).then(|| plain.freeze())
+}
+
+/// The buffer that the read of a record needs. A large record keeps the buffer of its whole block.
+pub(crate) fn measure_read_buffer(record_len: usize) -> usize {
+    if record_len < BODY_BLOCK_BYTES {
+        return record_len;
+    }
+    BODY_BLOCK_BYTES + format::RECORD_HEAD_BYTES + record_len
 }
 
 /// Verifies all that follows the header. Returns the first fault, if any.
@@ -266,7 +279,9 @@ pub(super) fn find_damage(input: &mut dyn Read) -> io::Result<Option<Damage>> {
         let stored = format::read_up_to(input, stored_len.min(PLAIN_BYTES_MAX))?;
         let plain = match stored {
             _ if crc32fast::hash(&stored).to_le_bytes() != crc => None,
-            _ if stored_len < plain_len => decompress(&stored, plain_len),
+            _ if stored_len < plain_len => {
+                decompress(&stored, plain_len, BytesMut::with_capacity).map(Vec::from)
+            }
             stored => Some(stored),
         };
         let Some(plain) = plain.filter(|plain| plain.len() == plain_len) else {

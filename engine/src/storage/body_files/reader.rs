@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 
 use super::{
@@ -17,6 +17,7 @@ use crate::{
     GroupId,
     budget::BackgroundBudget,
     fs::{FileHandle, map::FileMap},
+    read_pool::{copy_to_buffer, take_buffer},
 };
 
 /// Why bytes of a body file cannot be read. The caller adds the file and the offset.
@@ -24,6 +25,8 @@ pub(super) enum BodyReadError {
     Io(io::Error),
     Damaged(&'static str),
 }
+
+const TOO_SHORT: BodyReadError = BodyReadError::Damaged("the file is too short");
 
 /// A body file in memory. Its bytes stay readable after the file has been removed.
 pub(crate) struct MappedBodyFile {
@@ -88,10 +91,7 @@ impl MappedBodyFile {
             None => self.read(range(offset as usize))?,
             Some(None) => return Err(BodyReadError::Damaged(blocks::WRONG_INDEX)),
             Some(Some(block)) if block.is_compressed() => {
-                let plain = self.decompress(&block, last_block)?;
-                let record = plain.get(range(block.record_start));
-                // A copy, so that a small record does not keep its whole block in memory.
-                Bytes::copy_from_slice(record.ok_or(BodyReadError::Damaged(blocks::WRONG_BLOCK))?)
+                self.read_compressed(&block, range(block.record_start), last_block)?
             }
             Some(Some(block)) => self.read(range(block.stored.start + block.record_start))?,
         };
@@ -101,20 +101,56 @@ impl MappedBodyFile {
         Ok(record)
     }
 
-    fn read(&self, range: Range<usize>) -> Result<Bytes, BodyReadError> {
-        let bytes = self.map.read(range).map_err(BodyReadError::Io)?;
-        bytes.ok_or(BodyReadError::Damaged("the file is too short"))
+    /// True if [`Self::read_record`] will not wait for the disk.
+    pub(crate) fn is_in_memory(&self, offset: u32, len: usize) -> bool {
+        let range = |start: usize| start..start.saturating_add(len);
+        let stored = match self.index.as_ref().map(|index| index.find(offset)) {
+            None => range(offset as usize),
+            Some(None) => return false,
+            Some(Some(block)) => block.stored,
+        };
+        self.map.is_in_memory(stored)
     }
 
-    fn decompress(&self, block: &BlockLocation, last: &LastBlock) -> Result<Bytes, BodyReadError> {
-        let key = (self.number, block.stored.start);
-        if let Some((_, plain)) = last.0.lock().as_ref().filter(|(last_key, _)| *last_key == key) {
-            return Ok(plain.clone());
+    fn read(&self, range: Range<usize>) -> Result<Bytes, BodyReadError> {
+        self.map.read(range).map_err(BodyReadError::Io)?.ok_or(TOO_SHORT)
+    }
+
+    /// `record` is a range of the block's plain bytes.
+    fn read_compressed(
+        &self,
+        block: &BlockLocation,
+        record: Range<usize>,
+        last: &LastBlock,
+    ) -> Result<Bytes, BodyReadError> {
+        if record.end > block.plain_len {
+            return Err(BodyReadError::Damaged(blocks::WRONG_BLOCK));
         }
-        let plain = blocks::decompress(&self.read(block.stored.clone())?, block.plain_len);
-        let plain = Bytes::from(plain.ok_or(BodyReadError::Damaged(blocks::WRONG_BLOCK))?);
-        *last.0.lock() = Some((key, plain.clone()));
-        Ok(plain)
+        if record.len() >= blocks::BODY_BLOCK_BYTES {
+            return Ok(self.decompress(block, take_buffer)?.slice(record));
+        }
+        let key = (self.number, block.stored.start);
+        let cached = last.0.lock().clone().filter(|(last_key, _)| *last_key == key);
+        let plain = match cached {
+            Some((_, plain)) => plain,
+            None => {
+                let plain = self.decompress(block, BytesMut::with_capacity)?;
+                *last.0.lock() = Some((key, plain.clone()));
+                plain
+            }
+        };
+        // A copy, so that a small record does not keep its whole block in memory.
+        plain.get(record).map(copy_to_buffer).ok_or(BodyReadError::Damaged(blocks::WRONG_BLOCK))
+    }
+
+    fn decompress(
+        &self,
+        block: &BlockLocation,
+        allocate: fn(usize) -> BytesMut,
+    ) -> Result<Bytes, BodyReadError> {
+        let stored = self.map.borrow(block.stored.clone()).map_err(BodyReadError::Io)?;
+        let plain = blocks::decompress(&stored.ok_or(TOO_SHORT)?, block.plain_len, allocate);
+        plain.ok_or(BodyReadError::Damaged(blocks::WRONG_BLOCK))
     }
 }
 

@@ -34,6 +34,7 @@ pub struct Replicas {
     activity: Arc<ActivityHistory>,
     /// True if this node has started with `peers` and without data.
     expects_founding: AtomicBool,
+    scan_threads: Arc<tokio::sync::Semaphore>,
 }
 
 impl Replicas {
@@ -41,6 +42,7 @@ impl Replicas {
         let replicas = Arc::new(Self {
             peers: peers.clone(),
             expects_founding: AtomicBool::new(false),
+            scan_threads: Arc::new(tokio::sync::Semaphore::new(limits::SCAN_THREADS_MAX)),
             raft,
             activity: Arc::new(ActivityHistory::new(Instant::now())),
         });
@@ -193,8 +195,10 @@ impl Replicas {
             .zip(ShardRange::new(shard, table.len() as u32));
         let (group, range) = found.ok_or_else(|| errors::no_leader(shard))?;
         group.barrier(Consistency::Lease).await.map_err(|it| errors::from_barrier_error(&it))?;
+        let permit = self.scan_threads.clone().acquire_owned().await;
         let task = tokio::task::spawn_blocking(move || {
             let found = read(&group, range);
+            drop(permit);
             group.shard().range().covers(range).then_some(found)
         });
         task.await

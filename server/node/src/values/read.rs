@@ -15,7 +15,7 @@ use futures::{
 use switchboard_engine::{
     ShardRange, Value, ValueInfo, ValueKey, ValueKind, limits::VALUE_PAGE_MAX, planted::PlantedBug,
 };
-use switchboard_raft::{Consistency, Group, NodeId, load_large_value, shard_of};
+use switchboard_raft::{Consistency, Group, NodeId, shard_of};
 use switchboard_service::{
     budget::reserve_reply,
     grpc::{Caller, Patience},
@@ -506,9 +506,10 @@ async fn select_data(
         return Ok(Some(ValueView::without_data(&info, now_ms)));
     }
     room.take(info.size())?;
-    reserve_reply(|| info.size()).await;
     match load(&group, info).await? {
         Some(value) => {
+            // A read that waits for the disk has held no room, which other reads would lack.
+            reserve_reply(|| value.len()).await;
             let view = ValueView::without_data(value.info(), now_ms);
             Ok(Some(ValueView { data: Bytes::from_owner(value), ..view }))
         }
@@ -517,13 +518,13 @@ async fn select_data(
     }
 }
 
-/// Reads a large value from its file, on another thread.
+/// Gets the bytes of a value, which may wait for the disk.
 pub(super) async fn load(group: &Group, info: ValueInfo) -> ValueResult<Option<Value>> {
     let info = match info.into_small_value() {
         Ok(value) => return Ok(Some(value)),
         Err(info) => info,
     };
-    let read = load_large_value(group.shard().clone(), info).await;
+    let read = group.shard().load_value_for_client(info).await;
     read.map_err(|error| {
         tracing::error!(%error, "cannot read a value from the disk");
         if group.may_get_stand_in() {

@@ -9,8 +9,11 @@ use switchboard_engine::{
     ValueKey, ValueKind,
     limits::{VALUE_BUCKETS, VALUE_PAGE_MAX},
 };
-use switchboard_node::{EventKind, ListedValue, NewEvent, ShardScan, StoreNode, key_in_scope};
+use switchboard_node::{
+    EventKind, ListedValue, NewEvent, ShardScan, StoreNode, key_in_scope, limits::SCAN_THREADS_MAX,
+};
 use switchboard_process::budget::{BudgetFull, Charge};
+use tokio::sync::Semaphore;
 
 use crate::{
     RespError, RespReply, glob,
@@ -94,10 +97,13 @@ fn find_prefix(pattern: &ValueKey) -> RespResult<ValueKey> {
     Ok(key_in_scope(pattern, literal)?)
 }
 
+static MATCHING_THREADS: Semaphore = Semaphore::const_new(SCAN_THREADS_MAX);
+
 async fn keep_matching(pattern: &ValueKey, values: Vec<ListedValue>) -> RespResult<Vec<Bytes>> {
     let pattern = pattern.clone();
     let keys = values.into_iter().map(|value| value.key);
     // A long pattern can take many milliseconds for a long key.
+    let _permit = MATCHING_THREADS.acquire().await;
     let matching = move || keys.filter(|key| glob::matches(pattern.key(), key)).collect();
     tokio::task::spawn_blocking(matching).await.map_err(|it| RespError::new(format!("ERR {it}")))
 }

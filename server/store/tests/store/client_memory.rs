@@ -52,7 +52,7 @@ fn put(key: &str) -> ValueWrite {
 }
 
 /// Returns the length of the value, or `None` if there is none.
-async fn read(channel: &Channel, key: &str) -> Option<usize> {
+pub(crate) async fn read(channel: &Channel, key: &str) -> Option<usize> {
     let keys = vec![ValueRef::new(key.to_owned())];
     let request = v1::GetValuesRequest { keys, ..Default::default() };
     let mut values = ValueServiceClient::new(channel.clone());

@@ -16,18 +16,44 @@ use crate::{
     retries::DEADLINE,
 };
 
-/// A disk whose syncs can be blocked and whose free space can be set.
+/// A disk whose syncs and reads can be blocked, and whose free space can be set.
 #[derive(Clone, Default)]
 pub(crate) struct GatedFiles {
-    /// Whether syncs are blocked.
-    gate: Arc<(Mutex<bool>, Condvar)>,
+    syncs: Arc<DiskGate>,
+    reads: Arc<DiskGate>,
+    refuses_maps: bool,
     free_bytes: Arc<Mutex<Option<u64>>>,
 }
 
+#[derive(Default)]
+struct DiskGate {
+    is_blocked: Mutex<bool>,
+    unblocked: Condvar,
+}
+
+impl DiskGate {
+    fn block(&self) -> BlockedDisk<'_> {
+        *self.is_blocked.lock() = true;
+        BlockedDisk(self)
+    }
+
+    fn pass(&self) {
+        self.unblocked.wait_while(&mut self.is_blocked.lock(), |is_blocked| *is_blocked);
+    }
+}
+
 impl GatedFiles {
-    pub(crate) fn block_syncs(&self) -> BlockedSyncs<'_> {
-        *self.gate.0.lock() = true;
-        BlockedSyncs(self)
+    /// A disk on which each read is a call that can be blocked.
+    pub(crate) fn without_maps() -> Self {
+        Self { refuses_maps: true, ..Self::default() }
+    }
+
+    pub(crate) fn block_syncs(&self) -> BlockedDisk<'_> {
+        self.syncs.block()
+    }
+
+    pub(crate) fn block_reads(&self) -> BlockedDisk<'_> {
+        self.reads.block()
     }
 
     pub(crate) fn set_free_bytes(&self, bytes: Option<u64>) {
@@ -35,15 +61,14 @@ impl GatedFiles {
     }
 }
 
-/// Unblocks the syncs when dropped, so that the store can stop even if the test panics.
+/// Unblocks the disk when dropped, so that the store can stop even if the test panics.
 #[must_use]
-pub(crate) struct BlockedSyncs<'a>(&'a GatedFiles);
+pub(crate) struct BlockedDisk<'a>(&'a DiskGate);
 
-impl Drop for BlockedSyncs<'_> {
+impl Drop for BlockedDisk<'_> {
     fn drop(&mut self) {
-        let (is_blocked, unblocked) = &*self.0.gate;
-        *is_blocked.lock() = false;
-        unblocked.notify_all();
+        *self.0.is_blocked.lock() = false;
+        self.0.unblocked.notify_all();
     }
 }
 
@@ -56,7 +81,7 @@ impl Files for GatedFiles {
     }
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn FileHandle>> {
         let file = RealFiles.open(path, mode)?;
-        Ok(Arc::new(GatedFile { file, gate: self.gate.clone() }))
+        Ok(Arc::new(GatedFile { file, disk: self.clone() }))
     }
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         RealFiles.rename(from, to)
@@ -81,19 +106,19 @@ impl Files for GatedFiles {
 
 struct GatedFile {
     file: Arc<dyn FileHandle>,
-    gate: Arc<(Mutex<bool>, Condvar)>,
+    disk: GatedFiles,
 }
 
 impl FileHandle for GatedFile {
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.disk.reads.pass();
         self.file.read_at(bytes, offset)
     }
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.file.write_at(bytes, offset)
     }
     fn sync_data(&self) -> io::Result<()> {
-        let (is_blocked, unblocked) = &*self.gate;
-        unblocked.wait_while(&mut is_blocked.lock(), |is_blocked| *is_blocked);
+        self.disk.syncs.pass();
         self.file.sync_data()
     }
     fn size(&self) -> io::Result<u64> {
@@ -103,7 +128,11 @@ impl FileHandle for GatedFile {
         self.file.set_size(size)
     }
     fn map(&self) -> io::Result<Bytes> {
-        self.file.map()
+        if self.disk.refuses_maps {
+            Err(io::ErrorKind::Unsupported.into())
+        } else {
+            self.file.map()
+        }
     }
 }
 

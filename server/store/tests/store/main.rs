@@ -8,6 +8,7 @@ mod cluster;
 mod console;
 mod devices;
 mod disk_failures;
+mod disk_reads;
 mod enqueue;
 mod fetch;
 mod gateways;
