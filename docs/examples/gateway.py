@@ -55,7 +55,7 @@ def needs_repeat(response: Any, repeated: set[str]) -> bool:
 class Gateway:
     def __init__(self) -> None:
         types = DescriptorPool(reflection.ProtoReflectionDescriptorDatabase(connect(grpc)))
-        names = ("Gateway", "GatewayEvent", "Mailbox", "Session")
+        names = ("Claim", "Gateway", "GatewayEvent", "Mailbox", "Session")
         self.services = {it: types.FindServiceByName(f"switchboard.v1.{it}Service") for it in names}
         self.channel = connect(grpc.aio)
         self.connections: dict[int, Connection] = {}
@@ -99,7 +99,8 @@ class Gateway:
 
     async def run(self) -> None:
         sent_at = time.monotonic()
-        me = await self.call("Gateway", "Register", name=NAME, address="none")
+        identity = {"name": NAME, "address": "none", "request_id": os.urandom(16)}
+        me = await self.call("Gateway", "Register", **identity)
         self.me = {"gateway_id": me.gateway_id, "incarnation": me.incarnation}
         server = await asyncio.start_server(self.accept, "127.0.0.1", PORT, limit=2**19)
         print("listening", *server.sockets[0].getsockname(), flush=True)
@@ -133,7 +134,7 @@ class Gateway:
             await asyncio.sleep(0.1)
 
     def release_stale(self, session: Any) -> None:
-        """A slow attempt of a claim can arrive after its connection has ended."""
+        """Before store format 10, an attempt of a claim can arrive after its connection has ended."""
         item = {"device": session.device, "epoch": session.epoch}
         release = asyncio.create_task(self.write("Session", "Release", item))
         self.releases.add(release)
@@ -189,9 +190,15 @@ class Connection:
         self.device = {"user": token["sub"].encode(), "device": token.get("device") or 1}
         item = {"device": self.device, "connection_id": self.id}
         item["token_issued_at_ms"] = max(1, int(token["iat"] * 1000))
-        claim = await self.gateway.write("Session", "Claim", item, **self.gateway.me)
-        if (status := enum_name(claim, "status")) != "OK":
-            self.close(status)
+        status = "ERROR"
+        try:
+            claim = await self.gateway.write("Session", "Claim", item, **self.gateway.me)
+            status = enum_name(claim, "status")
+        finally:
+            if status != "OK":
+                self.close(status)
+                await self.cancel_claim()
+        if status != "OK":
             return
         self.session = {"device": self.device, "epoch": claim.epoch}
         self.position = max(self.position, claim.epoch)
@@ -200,6 +207,13 @@ class Connection:
         await self.close_after(self.receive(reader))
         delivery.cancel()
         await self.gateway.write("Session", "Release", self.session)
+
+    async def cancel_claim(self) -> None:
+        """An earlier attempt may still arrive, and would end the device's next connection."""
+        item = {"device": self.device, "connection_id": self.id}
+        # A cluster refuses the call until it has store format 10.
+        with suppress(grpc.RpcError):
+            await self.gateway.write("Claim", "Cancel", item, **self.gateway.me)
 
     async def receive(self, reader: asyncio.StreamReader) -> None:
         while (line := await reader.readline()) and not self.writer.is_closing():

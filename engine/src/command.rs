@@ -13,6 +13,7 @@ pub mod device_keys;
 mod entry;
 mod intent;
 pub mod mailbox;
+mod mark;
 pub mod meta;
 pub mod placement;
 pub mod revocation;
@@ -35,6 +36,7 @@ pub use entry::{DecodedCommand, EntryBuilder, EntryReader, PushError};
 pub(crate) use entry::{copy_as_paced, read_stamp_ms, set_command_count};
 pub use intent::PlacementIntent;
 pub use mailbox::{Ack, Enqueue, MessageKind, Purge, RecordHead, RecordRef};
+pub use mark::{CancelClaim, MarkId, MarkedCommand};
 pub use meta::{EndIncarnation, GatewayKind, InitCluster, RaiseFormat, RegisterGateway, SetNode};
 pub use placement::{
     BeginMoves, EndMove, MoveEnd, MoveStep, NodeState, NoteMove, ReadmitNode, ReplicaMove,
@@ -172,6 +174,13 @@ commands! {
     62 SetIntent(c: PlacementIntent);
     /// Raises the format of an embedded store, and keeps releases out that lack this format.
     7 RequireFormat(c: RequireFormat);
+    /// Runs another command, unless an earlier attempt of the same call has run it.
+    8 Marked(c: MarkedCommand), shard: c.command.routing_key()?,
+        stores: c.answer.is_none() && c.command.stores_data(),
+        refusal: |status| c.command.build_refusal(status);
+    /// Takes back a claim that its gateway has given up.
+    29 CancelClaim(c: CancelClaim), shard: &c.device.user,
+        refusal: |status| Reply::Released(ReleaseReply { status, session: None });
 }
 
 impl Command {

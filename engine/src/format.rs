@@ -22,11 +22,12 @@
 //! | 7 | `StepEffects`, `UseHashTags`, sorted sets, keys above 1 KiB |
 //! | 8 | `SetIntent`; a trim goes by names, in pieces that the leader chooses |
 //! | 9 | messages for one device, lasting revocations, `RequireFormat` |
+//! | 10 | `Marked`, `CancelClaim` |
 
 /// The oldest format that this build reads.
 pub const FORMAT_OLDEST: u32 = 1;
 /// The newest format that this build reads.
-pub const FORMAT_NEWEST: u32 = 9;
+pub const FORMAT_NEWEST: u32 = 10;
 /// The first format with push tokens of more than 512 bytes and with `ForgetPushToken`.
 pub const FORMAT_PUSH_TOKENS: u32 = 2;
 /// The first format in which receipts have the same limits as content. In earlier formats, the
@@ -87,6 +88,8 @@ pub(crate) const FORMAT_SMALL_TRIMS: u32 = 8;
 pub(crate) const FORMAT_MESSAGES_FOR_ONE_DEVICE: u32 = 9;
 /// From this format on, the time of a revocation stays with its user after it has left the table.
 pub(crate) const FORMAT_LASTING_REVOCATIONS: u32 = 9;
+/// The first format with [`MarkedCommand`](crate::MarkedCommand) and [`CancelClaim`](crate::CancelClaim).
+pub const FORMAT_CALL_MARKS: u32 = 10;
 /// The first format in which body files are compressed.
 pub(crate) const FORMAT_COMPRESSED_BODIES: u32 = 3;
 /// The first format with `AddApiKey` and `RemoveApiKey`.
@@ -130,6 +133,7 @@ pub enum FormatFeature {
     SortedSets,
     Steps,
     Intent,
+    CallMarks,
 }
 
 impl FormatFeature {
@@ -159,6 +163,7 @@ impl FormatFeature {
             Self::SortedSets => FORMAT_SORTED_SETS,
             Self::Steps => FORMAT_STEPS,
             Self::Intent => FORMAT_INTENT,
+            Self::CallMarks => FORMAT_CALL_MARKS,
         }
     }
 

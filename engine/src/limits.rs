@@ -115,6 +115,14 @@ pub const REVOCATION_LIFE_MS: u64 = TOKEN_LIFE_MAX_MS + 60 * 60 * 1000;
 /// this number requires a new format.
 pub const REVOCATIONS_MAX: usize = 100_000;
 
+/// For how long a group remembers that a call has taken effect. Callers are promised ten minutes, and
+/// log time can run a little fast. Changing this value requires a new format.
+pub const MARK_LIFE_MS: u64 = 11 * 60 * 1000;
+/// Maximum number of marks of a group, at about 100 bytes each. Beyond it the oldest mark goes early,
+/// because a refusal would hold bulk changes to 1,600 a second. Changing this number requires a new
+/// format.
+pub const MARKS_MAX: usize = 1 << 20;
+
 // Changing any limit of this group requires a new format.
 /// Number of a user's budgets. The engine knows the meaning of only one of them.
 pub const BUDGETS: usize = 8;

@@ -107,3 +107,5 @@ pub const RESTORE_WITHOUT_DATE: PlantedBug = PlantedBug("restore-without-date");
 pub const COPY_OWNS_FILES: PlantedBug = PlantedBug("copy-owns-files");
 /// A backup leaves no note for the gateways, which then delete files that it refers to.
 pub const BACKUP_NOT_NOTED: PlantedBug = PlantedBug("backup-not-noted");
+/// A call other than a claim runs again although it has a mark.
+pub const NO_MARKS: PlantedBug = PlantedBug("no-marks");

@@ -1,7 +1,7 @@
 //! Replies to commands.
 //!
 //! The kind of a command determines the type of its reply, even if the command is refused. The
-//! exceptions are [`Reply::NotAllowed`] and [`Reply::Value`].
+//! exceptions are [`Reply::NotAllowed`], [`Reply::Value`] and [`Reply::Repeat`].
 //!
 //! A group that is not initialised refuses a command with
 //! `Unavailable`. A group that does not support the command refuses it with `Invalid`.
@@ -68,13 +68,46 @@ pub enum Reply {
     NotAllowed,
     /// The reply to `WriteValue`. A malformed one gets `Done` with its status.
     Value(ValueReply),
+    /// Nothing has changed, because another attempt of the same call came first. Holds the reply of
+    /// that attempt, or an equivalent one. Observers of changes ignore it.
+    Repeat(Box<Reply>),
+}
+
+impl Reply {
+    /// The reply for the caller, to whom it does not matter which attempt has taken effect.
+    #[must_use]
+    pub fn for_caller(self) -> Self {
+        match self {
+            Self::Repeat(first) => *first,
+            other => other,
+        }
+    }
+
+    pub(crate) fn status(&self) -> CommandStatus {
+        match self {
+            Self::Done(status) | Self::Ended(status) => *status,
+            Self::Claimed(reply) => reply.status,
+            Self::Released(reply) => reply.status,
+            Self::Unregistered(reply) => reply.status,
+            Self::Revoked(reply) => reply.status,
+            Self::Erased(reply) => reply.status,
+            Self::Swept(reply) => reply.status,
+            Self::KeyClaimed(reply) => reply.status,
+            Self::Enqueued(reply) => reply.status,
+            Self::Acked(reply) => reply.status,
+            Self::Purged(reply) => reply.status,
+            Self::Registered(reply) => reply.status,
+            Self::NotAllowed | Self::Value(_) => CommandStatus::Invalid,
+            Self::Repeat(first) => first.status(),
+        }
+    }
 }
 
 /// The reply to `Claim` and `ClaimWithToken`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClaimReply {
     /// `Ok`; `Invalid` if the user has the maximum number of devices; `Fenced` if the login token
-    /// was revoked.
+    /// was revoked. In a repeat, `Duplicate` if the claim was cancelled or its session has ended.
     pub status: CommandStatus,
     /// The fencing token of the new session.
     pub epoch: u64,

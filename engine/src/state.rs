@@ -14,6 +14,7 @@
 //! | `apply` | takes an entry and calls the function of each command |
 //! | `values` | the key-value store |
 //! | `messaging` | the messenger's users: sessions, mailboxes, keys and access lists |
+//! | `marks`, `repeats` | let a call take effect once, however late its attempts arrive |
 //! | `hand_over` | gives half of the users to a new group |
 //! | `meta` | nodes, gateways and the placement of replicas |
 //! | `seqlock` | lets readers without a lock detect a concurrent write |
@@ -28,8 +29,10 @@
 mod apply;
 mod hand_over;
 mod header;
+mod marks;
 mod messaging;
 mod meta;
+mod repeats;
 mod seqlock;
 mod snapshot;
 mod values;
@@ -37,6 +40,7 @@ mod values;
 pub use apply::ApplyError;
 pub(crate) use header::GroupHeader;
 pub use header::{HandOver, HandOverPhase};
+pub(crate) use marks::MarkBuckets;
 pub(crate) use messaging::access::AccessTable;
 pub use messaging::access::{AccessMarks, AccessStatus, SenderAccess, StoredReport};
 pub use messaging::bare_map::BareUserMap;
@@ -80,6 +84,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
 use self::{
+    marks::CallMarks,
     messaging::{
         dedup::MessageIdHash,
         device_keys::ShardDeviceKeys,
@@ -179,6 +184,8 @@ pub(crate) struct ReplicatedState {
     /// Only `apply` holds this lock together with that of a user's bucket, so it may take them in
     /// either order.
     access: RwLock<AccessTable>,
+    /// Held for one look-up or change, and never together with another lock.
+    marks: RwLock<CallMarks>,
     /// Changes are rare, so each change replaces the whole value. Readers continue to use the value
     /// that they have loaded.
     meta: RwLock<Arc<MetaState>>,
@@ -197,6 +204,7 @@ impl ReplicatedState {
             dedup: Mutex::new(Dedup::default()),
             revocations: RwLock::default(),
             access: RwLock::default(),
+            marks: RwLock::default(),
             meta: RwLock::new(Arc::new(MetaState::default())),
             header: RwLock::new(header),
             expired_messages: AtomicU64::new(0),
@@ -328,11 +336,13 @@ impl ReplicatedState {
         dedup: Dedup,
         revocations: Revocations,
         access: AccessTable,
+        marks: MarkBuckets,
         meta: MetaState,
     ) {
         *self.dedup.get_mut() = dedup;
         *self.revocations.get_mut() = Arc::new(revocations);
         *self.access.get_mut() = access;
+        *self.marks.get_mut() = CallMarks::new(marks);
         *self.meta.get_mut() = Arc::new(meta);
     }
 

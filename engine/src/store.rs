@@ -535,20 +535,5 @@ fn unknown_presence() -> UserPresence {
 
 /// Converts a reply that does not have the expected form or status into an error.
 fn refused_error(reply: &Reply) -> StoreError {
-    let status = match reply {
-        Reply::Done(status) | Reply::Ended(status) => *status,
-        Reply::Claimed(reply) => reply.status,
-        Reply::Released(reply) => reply.status,
-        Reply::Unregistered(reply) => reply.status,
-        Reply::Revoked(reply) => reply.status,
-        Reply::Erased(reply) => reply.status,
-        Reply::Swept(reply) => reply.status,
-        Reply::KeyClaimed(reply) => reply.status,
-        Reply::Enqueued(reply) => reply.status,
-        Reply::Acked(reply) => reply.status,
-        Reply::Purged(reply) => reply.status,
-        Reply::Registered(reply) => reply.status,
-        Reply::NotAllowed | Reply::Value(_) => CommandStatus::Invalid,
-    };
-    StoreError::Refused { status }
+    StoreError::Refused { status: reply.status() }
 }

@@ -3,12 +3,12 @@
 
 use bytes::Bytes;
 use switchboard_engine::{
-    AccessChange, AccessCommand, AccessMark, AccessPolicy, AddApiKey, BudgetCharge, ClaimKey,
-    ClaimWithToken, Command, DeviceId, EndIncarnation, Enqueue, EnqueueForDevices, EnqueueFromUser,
-    EntryBuilder, EntryReader, Erase, ForgetPushToken, GatewayKind, Init, InitCluster,
-    PlacementIntent, PublishKeys, Purge, PushError, RaiseFormat, RegisterGateway, Release,
-    RemoveApiKey, Revoke, Rules, SetDeviceList, SetNode, SetPlacement, Sweep, Unregister,
-    ValueBatch, ValueOperation,
+    AccessChange, AccessCommand, AccessMark, AccessPolicy, AddApiKey, BudgetCharge, CancelClaim,
+    ClaimKey, ClaimWithToken, Command, CommandStatus, DeviceId, EndIncarnation, Enqueue,
+    EnqueueForDevices, EnqueueFromUser, EntryBuilder, EntryReader, Erase, ForgetPushToken,
+    GatewayKind, Init, InitCluster, MarkId, PlacementIntent, PublishKeys, Purge, PushError,
+    RaiseFormat, RegisterGateway, Release, RemoveApiKey, Revoke, Rules, SetDeviceList, SetNode,
+    SetPlacement, Sweep, Unregister, ValueBatch, ValueOperation,
     command::{DecodedCommand, ENTRY_HEAD_BYTES, RecordHead},
     limits::SMALL_VALUE_BYTES_MAX,
 };
@@ -77,7 +77,7 @@ fn check_record(payload: &Bytes, item: &DecodedCommand) {
         ValueOperation::Put(data) => Some(data).filter(|it| it.len() > SMALL_VALUE_BYTES_MAX),
         _ => None,
     });
-    let (head, body) = match &item.command {
+    let (head, body) = match item.command.unmarked() {
         Command::Enqueue(enqueue)
         | Command::EnqueueFromUser(EnqueueFromUser { enqueue, .. })
         | Command::EnqueueForDevices(EnqueueForDevices { enqueue, .. }) => {
@@ -137,7 +137,12 @@ fn build_shard_entry() -> Vec<u8> {
     let Command::Claim(claim) = claim(&device, 301, b"") else { unreachable!() };
     push(Command::ClaimWithToken(ClaimWithToken { claim, token_issued_at_ms: 1 << 40 }));
     push(Command::Revoke(Revoke { device: device.clone() }));
-    push(Command::Erase(Erase { user: device.user.clone() }));
+    let erase = Command::Erase(Erase { user: device.user.clone() });
+    let mark_id = MarkId::of_call(&[7; 16], &erase, 0);
+    push(erase.clone());
+    push(erase.clone().with_mark(mark_id));
+    push(erase.answered_with(mark_id, CommandStatus::Fenced));
+    push(Command::CancelClaim(CancelClaim::new(device.clone(), 1, 2, 3)));
     let sweep = Sweep { gateway_id: 1, up_to_incarnation: 2, cursor: 3, sessions_max: 4 };
     push(Command::Sweep(sweep));
     push(Command::Enqueue(enqueue(&device, 300, &[5; 200])));

@@ -13,7 +13,7 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use switchboard_engine::log::{Log, Space, SpaceLevel};
-use switchboard_engine::{ClaimWithToken, Command, DeviceId, MessageKind};
+use switchboard_engine::{Command, DeviceId, MessageKind};
 
 use crate::limits::SEGMENT_BYTES_MIN;
 use crate::planted_bugs;
@@ -85,17 +85,15 @@ pub(crate) fn may_use_reserve(
     space: impl FnOnce() -> Space,
     has_messages: impl FnOnce(&DeviceId) -> bool,
 ) -> bool {
-    match command {
-        Command::Claim(claim) | Command::ClaimWithToken(ClaimWithToken { claim, .. }) => {
-            let Space { free_bytes, reserve_bytes, level } = space();
-            let used_bytes = reserve_bytes.saturating_sub(free_bytes);
-            // With ample space here, it is the followers whose reserve is in use.
-            let is_hardly_used = level == SpaceLevel::Reserve
-                && used_bytes <= LOGIN_RESERVE_BYTES_MAX.min(reserve_bytes / 4);
-            is_hardly_used || (used_bytes <= reserve_bytes / 2 && has_messages(&claim.device))
-        }
-        other => other.message().is_some_and(|message| message.kind == MessageKind::Receipt),
-    }
+    let Some(claim) = command.claim() else {
+        return command.message().is_some_and(|message| message.kind == MessageKind::Receipt);
+    };
+    let Space { free_bytes, reserve_bytes, level } = space();
+    let used_bytes = reserve_bytes.saturating_sub(free_bytes);
+    // With ample space here, it is the followers whose reserve is in use.
+    let is_hardly_used = level == SpaceLevel::Reserve
+        && used_bytes <= LOGIN_RESERVE_BYTES_MAX.min(reserve_bytes / 4);
+    is_hardly_used || (used_bytes <= reserve_bytes / 2 && has_messages(&claim.device))
 }
 
 #[cfg(test)]

@@ -20,8 +20,8 @@ pub use self::{
     store_requests::{
         access_change, ack_item, api_key_name, claim_item, claim_keys, enqueue_item,
         enqueue_request, items, page_bytes, page_messages, publish_keys, purge_reason, register,
-        release_item, remove_device, report, request_bytes, ttl_ms, value_batch, value_ref,
-        value_write,
+        release_item, remove_device, report, request_bytes, request_id, ttl_ms, value_batch,
+        value_ref, value_write,
     },
 };
 #[allow(deprecated)]

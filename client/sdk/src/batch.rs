@@ -24,8 +24,24 @@ pub(crate) use self::{
 use crate::{
     Error,
     core::{AnyResponse, CallTarget, ClientCore, OutgoingCall, UnaryMethod},
-    retries::RetryPolicy,
+    retries::{CallOutcome, RetryPolicy},
 };
+
+/// The response of one node to its part of a batch.
+struct NodeResponse {
+    response: AnyResponse,
+    has_lost_attempt: bool,
+}
+
+impl NodeResponse {
+    fn into_results<R: BatchResponse + 'static>(self) -> Vec<R::ItemResult> {
+        let mut response: R = self.response.into_typed();
+        if self.has_lost_attempt {
+            response.doubt_refusals();
+        }
+        response.into_results()
+    }
+}
 
 impl ClientCore {
     /// Sends up to 1,024 items, each to the leader of its user's shard. Items without an answer
@@ -56,14 +72,14 @@ impl ClientCore {
         if let [only] = &mut responses[..]
             && let Some(response) = only.take()
         {
-            let mut results = response.into_typed::<M::Response>().into_results();
+            let mut results = response.into_results::<M::Response>();
             results.resize_with(count, M::Response::unavailable_result);
             return Ok(results);
         }
         let mut merge = ResultMerge::new(count, responses.len());
         for (positions, response) in positions_by_call.iter().zip(responses) {
             if let Some(response) = response {
-                merge.add(positions, response.into_typed::<M::Response>().into_results());
+                merge.add(positions, response.into_results::<M::Response>());
             }
         }
         Ok(merge.finish(M::Response::unavailable_result))
@@ -75,16 +91,18 @@ impl ClientCore {
         &self,
         policy: RetryPolicy,
         calls: Vec<(OutgoingCall, CallTarget<'static>)>,
-    ) -> BoxFuture<'_, Result<Vec<Option<AnyResponse>>, Error>> {
+    ) -> BoxFuture<'_, Result<Vec<Option<NodeResponse>>, Error>> {
         let calls =
-            calls.into_iter().map(|(call, target)| self.call_with_retries(policy, call, target));
+            calls.into_iter().map(|(call, target)| self.call_for_outcome(policy, call, target));
         let calls = join_all(calls);
         Box::pin(async move {
             let mut responses = Vec::new();
             let mut rejection = None;
-            for result in calls.await {
+            for CallOutcome { result, has_lost_attempt } in calls.await {
                 match result {
-                    Ok(response) => responses.push(Some(response)),
+                    Ok(response) => {
+                        responses.push(Some(NodeResponse { response, has_lost_attempt }))
+                    }
                     Err(error @ Error::Rejected { .. }) => rejection = Some(error),
                     // An earlier attempt may have been executed, even if the last one was not.
                     Err(Error::Retryable { .. } | Error::OutcomeUnknown { .. }) => {

@@ -14,6 +14,8 @@ pub(crate) fn held_for<T>(message: T, hold_max: Duration) -> Request<T> {
 
 /// `waited` is the time since the first attempt.
 pub(crate) fn mark_as_repeat<T>(request: &mut Request<T>, waited: Duration) {
+    // A node takes 0 for a first attempt.
+    let waited = waited.max(Duration::from_millis(1));
     request.metadata_mut().insert(WAITED_MS_HEADER, to_header(waited));
 }
 

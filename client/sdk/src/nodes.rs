@@ -16,9 +16,9 @@ use switchboard_api::{
     limits::GRPC_MESSAGE_BYTES_MAX,
     rpc::{AnyMessage, LocalResponse},
     v1::{
-        GatewayName, ack_request, ack_response, claim_request, claim_response,
-        cluster_service_client::ClusterServiceClient, enqueue_request, enqueue_response,
-        gateway_event_service_client::GatewayEventServiceClient,
+        GatewayName, ack_request, ack_response, cancel_claim_request, cancel_claim_response,
+        claim_request, claim_response, cluster_service_client::ClusterServiceClient,
+        enqueue_request, enqueue_response, gateway_event_service_client::GatewayEventServiceClient,
         gateway_service_client::GatewayServiceClient, locate_response, release_request,
         release_response,
     },
@@ -85,6 +85,8 @@ pub(crate) struct NodeClient {
 pub(crate) struct UnaryQueues {
     /// The parameters are the gateway's id and incarnation.
     pub(crate) claims: ItemQueue<(u32, u64), QueuedClaim, claim_response::Result>,
+    pub(crate) cancellations:
+        ItemQueue<(u32, u64), cancel_claim_request::Item, cancel_claim_response::Result>,
     pub(crate) releases: ItemQueue<(), release_request::Item, release_response::Result>,
     /// The parameter says for how long the store may delay an ack.
     pub(crate) acks: ItemQueue<Duration, ack_request::Item, ack_response::Result>,
@@ -108,7 +110,8 @@ impl QueuedClaim {
     pub(crate) fn into_item(mut self, now: Instant) -> claim_request::Item {
         let age = now.saturating_duration_since(self.called_at);
         if self.is_repeat || age > CLAIM_DELAY_USUAL_MAX {
-            self.item.waited_ms = age.as_millis().try_into().unwrap_or(u32::MAX);
+            // The store takes 0 for a first attempt.
+            self.item.waited_ms = age.as_millis().try_into().unwrap_or(u32::MAX).max(1);
         }
         self.item
     }

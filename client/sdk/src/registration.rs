@@ -138,8 +138,12 @@ impl Registration {
         kind: Kind,
         load: impl Fn() -> Load + Send + Sync + 'static,
     ) -> Result<Self, Error> {
-        let request =
-            RegisterRequest { name: name.into(), address: address.into(), kind: kind.into() };
+        let request = RegisterRequest {
+            name: name.into(),
+            address: address.into(),
+            kind: kind.into(),
+            ..Default::default()
+        };
         Self::start_task(client, request, Box::new(load))
     }
 

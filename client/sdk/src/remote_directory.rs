@@ -37,6 +37,7 @@ use switchboard_engine::{
     },
     limits::{DIRECTORY_PAGE_BYTES, DIRECTORY_PAGE_MESSAGES},
 };
+use switchboard_transport::new_request_id;
 use switchboard_wire::{decode_device, decode_message, encode_device};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -102,8 +103,11 @@ impl RemoteDirectory {
 
     fn change_access(&self, change: change_access_request::Item) -> DirectoryFuture<'_, ()> {
         Box::pin(async move {
+            let request_id = new_request_id();
             let attempt = || async {
-                let results = self.store.client.change_access(vec![change.clone()]).await?;
+                let items = vec![change.clone()];
+                let results =
+                    self.store.client.change_access_with_id(items, request_id.clone()).await?;
                 check_answered(take_only_result(results)?.status())
             };
             match self.store.repeat(attempt).await? {
@@ -224,8 +228,10 @@ impl DirectoryBackend for RemoteDirectory {
     fn revoke(&self, devices: DeviceId) -> DirectoryFuture<'_, u64> {
         let devices = encode_device(devices);
         Box::pin(async move {
+            let request_id = new_request_id();
             let attempt = || async {
-                let results = self.store.client.revoke(vec![devices.clone()]).await?;
+                let items = vec![devices.clone()];
+                let results = self.store.client.revoke_with_id(items, request_id.clone()).await?;
                 let result = take_only_result(results)?;
                 Ok((check_answered(result.status())?, result.revoked_at_ms))
             };
@@ -246,8 +252,10 @@ impl DirectoryBackend for RemoteDirectory {
 
     fn erase(&self, user: Bytes) -> DirectoryFuture<'_, ()> {
         Box::pin(async move {
+            let request_id = new_request_id();
             let attempt = || async {
-                let results = self.store.client.erase(vec![user.clone()]).await?;
+                let users = vec![user.clone()];
+                let results = self.store.client.erase_with_id(users, request_id.clone()).await?;
                 check_answered(take_only_result(results)?.status())
             };
             match self.store.repeat(attempt).await? {
@@ -317,8 +325,10 @@ async fn find_device_numbers(client: &Client, user: &Bytes) -> Result<Vec<u32>, 
 
 async fn unregister_device(store: &StoreConnector, device: DeviceId) -> Result<(), DirectoryError> {
     let item = unregister_request::Item { device: Some(encode_device(device)) };
+    let request_id = new_request_id();
     let attempt = || async {
-        let results = store.client.unregister(vec![item.clone()]).await?;
+        let results =
+            store.client.unregister_with_id(vec![item.clone()], request_id.clone()).await?;
         check_answered(take_only_result(results)?.status())
     };
     match store.repeat(attempt).await? {

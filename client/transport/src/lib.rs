@@ -40,7 +40,7 @@ pub use in_process_network::{
 };
 pub use inbound_streams::{InboundStream, InboundStreams};
 pub use retries::was_never_sent;
-pub use retries::{Backoff, PooledRequestId, RequestIdPool};
+pub use retries::{Backoff, PooledRequestId, RequestIdPool, new_request_id, new_request_number};
 pub use shared_connection::SharedConnection;
 pub use streams::{
     RequestQueue, RequestSource, RequestStream, StreamService, for_each_response, open_stream,

@@ -3,6 +3,7 @@
 
 use std::{error::Error, iter::successors, time::Duration};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tonic::{ConnectError, Status};
 
@@ -54,6 +55,18 @@ impl Backoff {
     pub fn reset(&mut self) {
         self.attempt = 0;
     }
+}
+
+/// A random `request_id`, which all attempts of one changing call share.
+#[must_use]
+pub fn new_request_id() -> Bytes {
+    Bytes::copy_from_slice(&rand::random::<[u8; 16]>())
+}
+
+/// Like [`new_request_id`], for the calls of operators. Their ids are numbers above 0.
+#[must_use]
+pub fn new_request_number() -> u64 {
+    rand::random_range(1..=u64::MAX)
 }
 
 /// Lends an id to each request in flight. A returned id is lent again with a higher sequence number,

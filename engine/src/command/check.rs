@@ -27,6 +27,9 @@ impl Command {
                 check_device(&c.device)?;
                 check_at_most(c.push_token.len(), PUSH_TOKEN_BYTES_MAX)
             }
+            Self::Marked(c) => c.check(),
+            Self::CancelClaim(c) if c.connection_id == 0 => Err(CommandStatus::Invalid),
+            Self::CancelClaim(c) => check_device(&c.device),
             Self::Release(c) => check_device(&c.device),
             Self::Unregister(c) => check_device(&c.device),
             Self::Revoke(c) => check_user(&c.device.user),
@@ -111,6 +114,8 @@ impl Command {
             Self::Claim(c) => claim_len(c),
             Self::ClaimWithToken(c) => 8 + claim_len(&c.claim),
             Self::ForgetPushToken(c) => device_len(&c.device) + 2 + c.push_token.len(),
+            Self::Marked(c) => c.encoded_len(),
+            Self::CancelClaim(c) => device_len(&c.device) + 4 + 8 + 8,
             Self::Release(c) => device_len(&c.device) + 8,
             Self::Unregister(c) => device_len(&c.device),
             Self::Revoke(c) => device_len(&c.device),

@@ -43,7 +43,9 @@ macro_rules! commands {
 
             pub(crate) fn build_refusal(&self, status: CommandStatus) -> Reply {
                 match self {
-                    $(Self::$name { .. } => commands!(@or $($refusal,)? Reply::Done)(status),)+
+                    $(Self::$name $(($($field),+))? => {
+                        commands!(@or $($refusal,)? Reply::Done)(status)
+                    })+
                 }
             }
 

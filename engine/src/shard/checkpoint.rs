@@ -23,7 +23,7 @@ use crate::{
         body_files::BodyFileSizes,
         checkpoint::{write_dedup_index, write_user_count},
         id_files::IdFile,
-        state_sections::{ACCESS, write_header, write_meta, write_revocations},
+        state_sections::{ACCESS, MARKS, write_header, write_meta, write_revocations},
     },
 };
 
@@ -138,6 +138,7 @@ impl Shard {
             write_dedup_index(sections, &snapshot.dedup, &id_files)?;
             write_revocations(sections, &snapshot.revocations)?;
             snapshot.access.encode(|part| sections.write(ACCESS, part))?;
+            snapshot.marks.encode(|part| sections.write(MARKS, part))?;
             write_meta(sections, &snapshot.meta)?;
             Ok::<_, CheckpointError>(WrittenCheckpoint { users, id_files })
         })?;

@@ -26,7 +26,9 @@ use crate::{
     state::{MessageLocation, QueuedMessage, StateSnapshot, encode_user},
     storage::{
         sections::{FileKind, SectionWriter},
-        state_sections::{ACCESS, USERS, write_dedup, write_header, write_meta, write_revocations},
+        state_sections::{
+            ACCESS, MARKS, USERS, write_dedup, write_header, write_meta, write_revocations,
+        },
         value_sections::write_values,
     },
     value::{FileLocation, ValueRecord},
@@ -136,6 +138,7 @@ impl Shard {
         write_dedup(&mut sections, &snapshot.dedup)?;
         write_revocations(&mut sections, &snapshot.revocations)?;
         snapshot.access.encode(|part| sections.write(ACCESS, part))?;
+        snapshot.marks.encode(|part| sections.write(MARKS, part))?;
         write_meta(&mut sections, &snapshot.meta)?;
         Ok(sections.finish()?)
     }

@@ -7,9 +7,9 @@ use siphasher::sip128::SipHasher24;
 
 use super::Shard;
 use crate::{
-    AccessMarks, AccessPolicy, AccessStatus, Claim, ClaimReply, CompactUserPresence, DeviceId,
-    MailboxStat, PublishedKeyStatus, RevokedSessions, SenderAccess, Session, SessionRecord,
-    ShardRange, StoredReport, UserPresence, state::DeviceSessions,
+    AccessMarks, AccessPolicy, AccessStatus, Claim, ClaimReply, CommandStatus, CompactUserPresence,
+    DeviceId, MailboxStat, MarkId, PublishedKeyStatus, RevokedSessions, SenderAccess, Session,
+    SessionRecord, ShardRange, StoredReport, UserPresence, state::DeviceSessions,
 };
 
 impl Shard {
@@ -189,8 +189,21 @@ impl Shard {
     #[doc(hidden)]
     #[must_use]
     pub fn answer_repeated_claim(&self, claim: &Claim) -> Option<ClaimReply> {
-        let state = self.state();
-        state.logins().answer_repeated_claim(claim, &state.mailboxes())
+        self.state().answer_repeated_claim(claim)
+    }
+
+    /// The reply to a claim that `apply` would not run, because it was repeated or cancelled.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn answer_marked_claim(&self, claim: &Claim) -> Option<ClaimReply> {
+        self.state().answer_marked_claim(claim)
+    }
+
+    /// The status with which a marked call has ended. `None` if the id has no mark.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn marked_status(&self, id: MarkId) -> Option<CommandStatus> {
+        self.state().find_mark(id).map(|mark| mark.status)
     }
 
     /// When the last message of a mailbox was stored, in Unix milliseconds; 0 if it is empty.

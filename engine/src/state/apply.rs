@@ -106,6 +106,7 @@ impl ReplicatedState {
             (previous_ms, header.log_time_ms, header.rules, header.format)
         };
         self.dedup.lock().forget_old_slices(now_ms, &rules);
+        self.marks.write().forget_expired(now_ms);
         self.logins().retire_revocations(now_ms, format, self.range());
         self.mailboxes().drop_expired(previous_ms, now_ms, &rules, format);
         now_ms
@@ -267,7 +268,11 @@ impl ReplicatedState {
             return command.build_refusal(status);
         }
         if context.group == META_GROUP {
-            return self.apply_meta(context, command);
+            let run = |command: &Command| self.apply_meta(context, command);
+            return match command {
+                Command::Marked(marked) => self.apply_marked(context, marked, &run),
+                other => run(other),
+            };
         }
         command.shift_expiry_dates(context.offset_ms);
         let mut reply = self.dispatch(context, command, record);
@@ -310,10 +315,14 @@ impl ReplicatedState {
             Command::SetRules(c) => Reply::Done(self.set_rules(c)),
             Command::RaiseFormat(c) => Reply::Done(self.raise_shard_format(context, c.to)),
             Command::RequireFormat(c) => Reply::Done(self.raise_shard_format(context, c.format)),
-            Command::Claim(c) => Reply::Claimed(self.sessions().claim(context, c)),
-            Command::ClaimWithToken(c) => {
-                Reply::Claimed(self.logins().claim_with_token(context, c))
+            Command::Marked(c) => {
+                self.apply_marked(context, c, &|command| self.dispatch(context, command, record))
             }
+            Command::Claim(c) => self.claim_unless_marked(c, || self.sessions().claim(context, c)),
+            Command::ClaimWithToken(c) => {
+                self.claim_unless_marked(&c.claim, || self.logins().claim_with_token(context, c))
+            }
+            Command::CancelClaim(c) => Reply::Released(self.cancel_claim(context, c)),
             Command::Release(c) => Reply::Released(self.sessions().release(context, c)),
             Command::Unregister(c) => Reply::Unregistered(self.sessions().unregister(c)),
             Command::ForgetPushToken(c) => Reply::Done(self.sessions().forget_push_token(c)),

@@ -171,6 +171,8 @@ impl MetaState {
             | Command::HandOver(_)
             | Command::SetRules(_)
             | Command::Sweep(_)
+            | Command::Marked(_)
+            | Command::CancelClaim(_)
             | Command::Claim(_)
             | Command::ClaimWithToken(_)
             | Command::Release(_)

@@ -23,7 +23,7 @@ use bytes::{BufMut, BytesMut};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{
-    AccessTable, GroupHeader, MetaState, ReplicatedState, Revocations, ValueSnapshot,
+    AccessTable, GroupHeader, MarkBuckets, MetaState, ReplicatedState, Revocations, ValueSnapshot,
     encode_revocations,
     messaging::{
         dedup::{DedupWindow, encode_dedup},
@@ -42,6 +42,7 @@ pub(crate) struct StateSnapshot {
     pub(crate) dedup: DedupWindow,
     pub(crate) revocations: Arc<Revocations>,
     pub(crate) access: AccessTable,
+    pub(crate) marks: MarkBuckets,
     pub(crate) values: ValueSnapshot,
     pub(crate) meta: Arc<MetaState>,
     /// Number of users.
@@ -55,11 +56,13 @@ impl StateSnapshot {
     pub(crate) fn new(state: &Arc<ReplicatedState>) -> Self {
         let dedup = state.dedup.lock().window();
         let meta = Arc::clone(&state.meta.read());
+        let marks = state.marks.read().snapshot();
         Self {
             header: state.header(),
             dedup,
             revocations: Arc::clone(&state.revocations.read()),
             access: state.access.read().clone(),
+            marks,
             values: ValueSnapshot::begin(&state.values),
             meta,
             users: state.stats().users,
@@ -134,10 +137,12 @@ impl StateSnapshot {
         // the same hash.
         encode_revocations(&mut buffer, &self.revocations);
         encode_meta(&mut buffer, &self.meta);
-        let Ok(()) = self.access.encode::<Infallible>(|part| {
+        let mut add_part = |part: &[u8]| {
             buffer.put_u128_le(xxh3_128(part));
-            Ok(())
-        });
+            Ok::<_, Infallible>(())
+        };
+        let Ok(()) = self.access.encode(&mut add_part);
+        let Ok(()) = self.marks.encode(&mut add_part);
         xxh3_128(&buffer)
     }
 }

@@ -7,6 +7,7 @@
 //! kind 4   meta state (meta group only)
 //! kind 8   revocations, if there are any
 //! kind 9   parts of the access table, unless it is empty
+//! kind 11  parts of the marks of calls, if there are any
 //! ```
 
 use std::{io, path::PathBuf};
@@ -19,8 +20,8 @@ use crate::{
     DecodeError, GroupId,
     codec::ByteReader,
     state::{
-        AccessTable, Dedup, DedupWindow, GroupHeader, MetaState, ReplicatedState, Revocations,
-        decode_dedup, decode_meta, decode_revocations, encode_dedup, encode_meta,
+        AccessTable, Dedup, DedupWindow, GroupHeader, MarkBuckets, MetaState, ReplicatedState,
+        Revocations, decode_dedup, decode_meta, decode_revocations, encode_dedup, encode_meta,
         encode_revocations,
     },
 };
@@ -31,6 +32,7 @@ pub(crate) const DEDUP: u8 = 3;
 pub(crate) const META: u8 = 4;
 pub(crate) const REVOCATIONS: u8 = 8;
 pub(crate) const ACCESS: u8 = 9;
+pub(crate) const MARKS: u8 = 11;
 
 /// Why the state in a checkpoint or export cannot be loaded.
 #[derive(Debug, Error)]
@@ -111,6 +113,7 @@ pub(crate) struct StateLoader {
     encoded_dedup: BytesMut,
     revocations: Option<Revocations>,
     access: AccessTable,
+    marks: MarkBuckets,
     meta: Option<MetaState>,
 }
 
@@ -137,6 +140,10 @@ impl StateLoader {
             ACCESS => {
                 let last_position = self.state(at)?.header().last_position();
                 self.access.decode(payload, last_position).map_err(invalid)?;
+            }
+            MARKS => {
+                let last_position = self.state(at)?.header().last_position();
+                self.marks.decode(payload, last_position).map_err(invalid)?;
             }
             _ => {
                 let reason = "a section of this kind is not allowed here";
@@ -175,10 +182,9 @@ impl StateLoader {
         if dedup.ids.last_seq() > header.last_position() {
             return Err(inconsistent("a message id is newer than the last applied entry"));
         }
-        let revocations = self.revocations;
-        let meta = self.meta;
-        let revocations = revocations.unwrap_or_default();
-        state.restore_tables(Dedup::new(dedup), revocations, self.access, meta.unwrap_or_default());
+        let revocations = self.revocations.unwrap_or_default();
+        let meta = self.meta.unwrap_or_default();
+        state.restore_tables(Dedup::new(dedup), revocations, self.access, self.marks, meta);
         Ok(state)
     }
 }

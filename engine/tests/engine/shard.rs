@@ -14,6 +14,7 @@ mod fields;
 mod flushes;
 mod golden;
 mod ids;
+mod marks;
 mod memory;
 mod random_commands;
 mod recorded_runs;

@@ -291,7 +291,7 @@ impl HistoryClient {
 
     async fn release(&self, node: usize, device: DeviceRef, epoch: u64) -> AttemptResult {
         let item = v1::release_request::Item { device: Some(device), epoch };
-        let request = v1::ReleaseRequest { items: vec![item] };
+        let request = v1::ReleaseRequest { items: vec![item], ..Default::default() };
         let mut sessions = self.nodes[node].sessions.clone();
         let answer = await_response(sessions.release(self.limit_holding(request))).await;
         item_result(

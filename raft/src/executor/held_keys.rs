@@ -45,7 +45,8 @@ impl ProposedKeys {
         for command in commands {
             let writes = command.value_writes();
             key_hashes.extend(writes.iter().map(|write| hash_key(&write.key)));
-            is_barrier |= matches!(command, Command::Erase(_)) || writes.iter().any(removes_many);
+            let is_erasure = matches!(command.unmarked(), Command::Erase(_));
+            is_barrier |= is_erasure || writes.iter().any(removes_many);
         }
         if key_hashes.is_empty() && !is_barrier {
             return None;

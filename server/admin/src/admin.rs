@@ -91,10 +91,10 @@ impl Admin {
         let comparison = ReplicaComparison::new(replicas, leaders, forwarder);
         let mailbox_search = MailboxSearch::new(replicas);
         let backups = Backups::new(replicas, &node.values, &read_points, shutdown);
-        let cells = CellCommands::new(replicas, &read_points);
+        let cells = CellCommands::new(replicas, forwarder, &read_points);
         let upgrades = Upgrades::new(replicas, forwarder, &read_points, &statuses);
         let api_keys = ApiKeys::new(replicas, forwarder);
-        let move_steps = MoveSteps::new(replicas);
+        let move_steps = MoveSteps::new(replicas, peers);
         let host = ServerHost::new(node, &statuses, &move_steps);
         let controller =
             Controller::new(replicas.raft().clone(), host, replace_after, lock.clone());

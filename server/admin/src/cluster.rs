@@ -1,6 +1,7 @@
 //! What a cluster has besides its shards: members, cells, a storage format and API keys.
 
 pub(crate) mod api_keys;
+pub(crate) mod call_marks;
 pub(crate) mod cells;
 pub mod founding;
 pub(crate) mod members;

@@ -11,6 +11,28 @@ use tonic::{Code, Status};
 
 use crate::limits::RETRY_AFTER;
 
+pub(crate) fn no_change() -> Status {
+    placement_refused("INVALID", "the request has no change".to_owned())
+}
+
+pub(crate) fn refused_before() -> Status {
+    let message = "an earlier attempt of this call was refused: make the call again, with a new \
+                   `request_id`, to learn why";
+    placement_refused("REFUSED_BEFORE", message.to_owned())
+}
+
+pub(crate) fn outcome_not_recorded() -> Status {
+    let message =
+        "the leader has changed before the outcome of the call was recorded: repeat the call";
+    status(Code::Unavailable, "OUTCOME_UNKNOWN", message.to_owned(), None)
+}
+
+pub(crate) fn api_key_created_before() -> Status {
+    let message = "an earlier attempt of this call has created a key, which cannot be shown again: \
+                   see `switchboard key list`";
+    placement_refused("CREATED_BEFORE", message.to_owned())
+}
+
 pub(crate) fn splitting_first() -> Status {
     let message = "this command needs 16 shards, so the cluster is being split first".to_owned();
     status(Code::Unavailable, "SPLITTING_FIRST", message, Some(RETRY_AFTER))

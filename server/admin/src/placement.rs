@@ -29,6 +29,7 @@ use tonic::Status;
 
 use crate::{
     cluster::{
+        call_marks::{find_mark_id, run_once},
         members::{Members, identified_member},
         read_points::ReadPoints,
     },
@@ -94,23 +95,24 @@ impl Placement {
         let is_leader = self.replicas.confirm_meta_leadership().await;
         let why = "the meta group has no leader with a majority (see `switchboard cluster status`)";
         is_leader.map_err(|_| errors::not_yet(why))?;
-        match request.change {
-            Some(Change::AddNode(request)) => self.add_node(request).await?,
-            Some(Change::RemoveNode(request)) => self.remove_node(request.node_id).await?,
-            Some(Change::DrainNode(request)) => self.drain_node(request).await?,
-            Some(Change::BeginMoves(request)) => self.begin_moves(request).await?,
-            Some(Change::AbortMove(request)) => self.abort_move(request).await?,
-            Some(Change::BeginSplit(request)) => self.begin_split(request).await?,
-            Some(Change::AbortSplit(_)) => self.abort_split().await?,
-            None => {
-                return Err(errors::placement_refused(
-                    "INVALID",
-                    "the request has no change".to_owned(),
-                ));
-            }
-        }
+        let request_id = request.change.as_ref().map_or(0, request_id_of);
+        let mark_id = find_mark_id(&self.replicas, request_id, &request);
+        let change = request.change.ok_or_else(errors::no_change)?;
+        run_once(self.replicas.meta(), mark_id, Box::pin(self.carry_out(change))).await?;
         let placement_version = self.replicas.read_meta(|meta| meta.placement().version());
         Ok(v1::ChangePlacementResponse { placement_version })
+    }
+
+    async fn carry_out(&self, change: Change) -> Result<(), Status> {
+        match change {
+            Change::AddNode(request) => self.add_node(request).await,
+            Change::RemoveNode(request) => self.remove_node(request.node_id).await,
+            Change::DrainNode(request) => self.drain_node(request).await,
+            Change::BeginMoves(request) => self.begin_moves(request).await,
+            Change::AbortMove(request) => self.abort_move(request).await,
+            Change::BeginSplit(request) => self.begin_split(request).await,
+            Change::AbortSplit(_) => self.abort_split().await,
+        }
     }
 
     async fn add_node(&self, request: v1::AddNodeRequest) -> Result<(), Status> {
@@ -250,7 +252,7 @@ impl Placement {
 
     /// Marks a node as draining, or as active again. The controller empties draining nodes.
     async fn drain_node(&self, request: v1::DrainNodeRequest) -> Result<(), Status> {
-        let v1::DrainNodeRequest { node_id, undo, force } = request;
+        let v1::DrainNodeRequest { node_id, undo, force, .. } = request;
         self.check_member(node_id)?;
         let changed = if undo {
             self.controller.end_drain(node_id).await
@@ -306,5 +308,17 @@ impl Placement {
         // `as_of` is 0, so that this membership does not spread to other nodes. They must not learn
         // of a new disk before every group has removed the replicas on the old disk.
         self.members.invite_node(member, &Membership { cluster_id, as_of: 0, members }).await
+    }
+}
+
+fn request_id_of(change: &Change) -> u64 {
+    match change {
+        Change::AddNode(request) => request.request_id,
+        Change::RemoveNode(request) => request.request_id,
+        Change::DrainNode(request) => request.request_id,
+        Change::BeginMoves(request) => request.request_id,
+        Change::AbortMove(request) => request.request_id,
+        Change::BeginSplit(request) => request.request_id,
+        Change::AbortSplit(request) => request.request_id,
     }
 }

@@ -112,7 +112,9 @@ rpc_table! {
     ClusterService::MoveShard for [Operator] {
         serve: {
             let moves = request.replica.into_iter().collect();
-            apply_plan(&admin, &caller, v1::ApplyPlanRequest { moves, ..Default::default() }).await
+            let request_id = request.request_id;
+            let plan = v1::ApplyPlanRequest { moves, request_id, ..Default::default() };
+            apply_plan(&admin, &caller, plan).await
         },
     }
     ClusterService::AbortMove for [Operator] {
@@ -157,9 +159,10 @@ rpc_table! {
             }
             let event = requests::change_cells(&request);
             let call = admin.cells.change_cells(request);
-            let lost_shards = record_call(&admin.history, &caller, event, call).await?;
-            Ok(v1::ChangeCellsResponse { lost_shards })
+            record_call(&admin.history, &caller, event, call).await
         },
+        forward: ChangeCells,
+        answer: admin.cells.change_cells_once(request).await,
     }
     CellService::List for [Operator] {
         serve: admin.cells.list_cells().await,

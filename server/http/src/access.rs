@@ -12,6 +12,7 @@ use switchboard_api::{
 };
 use switchboard_node::hex;
 use switchboard_node::{Destination::UserLeader, HoldRule};
+use switchboard_transport::new_request_id;
 
 use crate::{
     ApiResult, HttpApi,
@@ -85,7 +86,7 @@ pub(crate) async fn change_settings(api: Arc<HttpApi>, request: ApiRequest) -> A
     let policy = policy.map(|_| item.policy().as_str_name());
     let caller = request.caller.describe(&store.replicas);
     tracing::info!(caller, policy, budget_factor, "request to change settings of a user");
-    let request = v1::ChangeAccessRequest { items: vec![item] };
+    let request = v1::ChangeAccessRequest { items: vec![item], request_id: new_request_id() };
     match ask_leader(store, request).await?.status() {
         ItemStatus::Ok => Ok(json!({})),
         status => Err(ProblemDetails::from_access_status(status)),
@@ -164,7 +165,7 @@ pub(crate) async fn change_pairs(api: Arc<HttpApi>, request: ApiRequest) -> ApiR
     let caller = request.caller.describe(&api.store.replicas);
     tracing::info!(caller, pairs = problems.len(), "request to change access lists");
     let store = &api.store;
-    let request = v1::ChangeAccessRequest { items };
+    let request = v1::ChangeAccessRequest { items, ..Default::default() };
     let changed = store.answer_by_leaders(request, PATIENCE).await?;
     for (index, result) in pair_of_item.into_iter().zip(changed.results) {
         if result.status() != ItemStatus::Ok {

@@ -105,8 +105,11 @@ pub(crate) async fn remove(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult 
     store.replicas.check_format_supports_access()?;
     let caller = request.caller.describe(&store.replicas);
     tracing::info!(caller, report = %id, "request to remove a report");
-    let request =
-        v1::RemoveReportRequest { reporter: reporter.clone(), id: id.as_bytes().to_vec().into() };
+    let request = v1::RemoveReportRequest {
+        reporter: reporter.clone(),
+        id: id.as_bytes().to_vec().into(),
+        ..Default::default()
+    };
     let removed =
         store.forwarder.hold(UserLeader(&reporter), request, HoldRule::ONCE, PATIENCE, &**store);
     match removed.await?.status() {

@@ -12,6 +12,7 @@ use switchboard_api::{
 use switchboard_messaging::{BatchRequest, Messaging};
 use switchboard_node::{Destination::UserLeader, HoldRule};
 use switchboard_process::grpc::Patience;
+use switchboard_transport::new_request_id;
 
 use crate::{
     ApiResult, HttpApi, limits,
@@ -114,7 +115,8 @@ pub(crate) async fn remove_device(api: Arc<HttpApi>, request: ApiRequest) -> Api
     let device = request.device()?;
     let revoked = revoke_logins(&api, device.clone()).await?;
     let items = vec![unregister_request::Item { device: Some(device) }];
-    match ask_leader(&api.store, v1::UnregisterRequest { items }).await?.status() {
+    let request = v1::UnregisterRequest { items, request_id: new_request_id() };
+    match ask_leader(&api.store, request).await?.status() {
         ItemStatus::Ok => Ok(revoked),
         status => Err(ProblemDetails::from_item_status(status)),
     }
@@ -122,7 +124,7 @@ pub(crate) async fn remove_device(api: Arc<HttpApi>, request: ApiRequest) -> Api
 
 async fn revoke_logins(api: &HttpApi, to_revoke: DeviceRef) -> ApiResult {
     api.store.revocations.check_revocations_possible()?;
-    let request = v1::RevokeRequest { devices: vec![to_revoke] };
+    let request = v1::RevokeRequest { devices: vec![to_revoke], request_id: new_request_id() };
     let result = ask_leader(&api.store, request).await?;
     match result.status() {
         ItemStatus::Ok => Ok(json!({
@@ -141,7 +143,7 @@ async fn revoke_logins(api: &HttpApi, to_revoke: DeviceRef) -> ApiResult {
 pub(crate) async fn erase(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
     let user = request.user()?;
     api.store.revocations.check_revocations_possible()?;
-    let request = v1::EraseRequest { users: vec![user] };
+    let request = v1::EraseRequest { users: vec![user], request_id: new_request_id() };
     let result = ask_leader(&api.store, request).await?;
     match result.status() {
         ItemStatus::Ok => Ok(json!({ "devices": result.devices, "messages": result.messages })),
@@ -154,7 +156,8 @@ pub(crate) async fn erase(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
 /// How long a request waits for a leader.
 pub(crate) const PATIENCE: Patience = Patience::up_to(limits::API_HOLD_MAX);
 
-/// Has the only item of a request answered by the leader of its user's shard. It must be safe to repeat.
+/// Has the only item of a request answered by the leader of its user's shard. The request is repeated, so
+/// it needs a `request_id`.
 pub(crate) async fn ask_leader<R: BatchRequest>(
     store: &Messaging,
     request: R,

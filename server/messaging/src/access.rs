@@ -22,6 +22,7 @@ use tonic::Status;
 
 use crate::{
     batch_items::{BatchRequest as _, propose_items, status_of},
+    call_marks::CallMarker,
     convert, errors,
     sessions::notices::GatewayNotices,
 };
@@ -49,7 +50,8 @@ impl AccessLists {
     ) -> Result<v1::ChangeAccessResponse, Status> {
         let users: Vec<_> = request.items.iter().map(|item| item.user.clone()).collect();
         let keeps_mutes = self.replicas.supports(FormatFeature::Mutes);
-        let build = |item| build_change(item, keeps_mutes);
+        let mut marker = CallMarker::new(&self.replicas, request.request_id);
+        let build = |item| Ok(marker.mark(build_change(item, keeps_mutes)?));
         let statuses =
             propose_items(&self.replicas, request.items, build, |it| status_of(&it)).await?;
         let changed = users.iter().zip(&statuses).filter(|(_, status)| **status == ItemStatus::Ok);
@@ -124,8 +126,10 @@ impl AccessLists {
         request: v1::ChargeRequest,
     ) -> Result<v1::ChargeResponse, Status> {
         let users: Vec<_> = request.items.iter().map(|item| item.user.clone()).collect();
+        let mut marker = CallMarker::new(&self.replicas, request.request_id);
+        let build = |item| Ok(marker.mark(build_charge(item)?));
         let statuses =
-            propose_items(&self.replicas, request.items, build_charge, |it| status_of(&it)).await?;
+            propose_items(&self.replicas, request.items, build, |it| status_of(&it)).await?;
         let results = users.iter().zip(statuses).map(|(user, status)| charge_response::Result {
             status: status.into(),
             ..convert::budgets(&self.access_status(user))

@@ -1,7 +1,7 @@
 //! Requests with items of many users: what they have in common, how they are divided by shard, and
 //! how their items are proposed. Each replica is found and checked once for a batch.
 
-use std::{sync::Arc, time::Duration};
+use std::{convert::identity, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use switchboard_api::{rpc::NodeRequest, shard_of, v1::ItemStatus};
@@ -226,12 +226,12 @@ pub(crate) type ItemReply = Result<Reply, ItemStatus>;
 pub(crate) async fn propose_items<I, R>(
     replicas: &Replicas,
     items: Vec<I>,
-    command: impl Fn(I) -> Result<Command, ItemStatus>,
+    command: impl FnMut(I) -> Result<Command, ItemStatus>,
     result: impl Fn(ItemReply) -> R,
 ) -> Result<Vec<R>, Status> {
     let batch = BatchProposal::propose(replicas, items.into_iter().map(command));
     let replies = batch.replies().await.into_call_replies()?;
-    Ok(replies.into_iter().map(result).collect())
+    Ok(replies.into_iter().map(|reply| result(reply.map(Reply::for_caller))).collect())
 }
 
 /// Extracts the item's status from an error or from `Reply::Done`. Any other reply is unexpected
@@ -244,11 +244,12 @@ pub(crate) fn status_of(reply: &ItemReply) -> ItemStatus {
     }
 }
 
+/// If `command` is an error, that is the status.
 pub(crate) async fn propose_for_status(
     replicas: &Replicas,
-    command: Command,
+    command: Result<Command, ItemStatus>,
 ) -> Result<ItemStatus, Status> {
-    let replies = propose_items(replicas, vec![command], Ok, |reply| match reply {
+    let replies = propose_items(replicas, vec![command], identity, |reply| match reply {
         Ok(Reply::Unregistered(removed)) => errors::item_status(removed.status),
         other => status_of(&other),
     });

@@ -13,8 +13,9 @@ use switchboard_api::{
     validate,
 };
 use switchboard_engine::{
-    ClaimKey, ClaimedKey, Clock as _, Command, DeviceId, FormatFeature, KeyClaimReply, PublishKeys,
-    Reply, SetDeviceList, SetListedDevices, Shard, SystemClock, Unregister,
+    ALL_DEVICES, ClaimKey, ClaimedKey, Clock as _, Command, CommandStatus, DeviceId, FormatFeature,
+    KeyClaimReply, PublishKeys, Reply, Revoke, SetDeviceList, SetListedDevices, Shard, SystemClock,
+    Unregister,
 };
 use switchboard_node::{Replicas, check_owner};
 use switchboard_wire::decode_device;
@@ -23,6 +24,7 @@ use tonic::Status;
 use crate::{
     access::AccessLists,
     batch_items::{ItemReply, propose_for_status, propose_items, status_of},
+    call_marks::CallMarker,
     errors::{self, fail_if_retryable},
     limits,
     sessions::{notices::GatewayNotices, revocations::Revocations},
@@ -59,17 +61,19 @@ impl KeyDirectory {
     ) -> Result<v1::PublishKeysResponse, Status> {
         let device = decode_device(request.device);
         let user = device.user.clone();
+        let mut marker = CallMarker::new(&self.replicas, request.request_id);
         let mut status = ItemStatus::Ok;
         if let Some(keys) = request.keys {
             let one_time_keys = u16::try_from(keys.one_time_keys.len()).unwrap_or(u16::MAX);
             let command = PublishKeys { device, one_time_keys, keys: keys.encode_to_vec().into() };
-            status = propose_for_status(&self.replicas, Command::PublishKeys(command)).await?;
+            let command = marker.mark(Command::PublishKeys(command));
+            status = propose_for_status(&self.replicas, Ok(command)).await?;
         }
         if status == ItemStatus::Ok
             && let Some(list) = request.device_list
         {
             let change = ListRequest::Publish { forbids_reset: request.forbids_reset };
-            status = self.replace_device_list(user.clone(), list, change).await?;
+            status = self.replace_device_list(user.clone(), list, change, &mut marker).await?;
         }
         self.name_listed_devices(user).await?;
         Ok(v1::PublishKeysResponse { status: status.into() })
@@ -197,23 +201,40 @@ impl KeyDirectory {
         user: Bytes,
         list: v1::DeviceList,
         request: ListRequest,
+        marker: &mut CallMarker,
     ) -> Result<ItemStatus, Status> {
-        let current = self.replicas.read_on_leader(&user, |shard| shard.device_list(&user)).await?;
+        let answer = self.check_list_change(&user, &list, request).await?;
+        let v1::DeviceList { version, signed: list, previous_version } = list;
+        let change =
+            Command::SetDeviceList(SetDeviceList { user, previous_version, version, list });
+        let command = match answer {
+            Some(status) => marker.answer(change, status),
+            None => Ok(marker.mark(change)),
+        };
+        propose_for_status(&self.replicas, command).await
+    }
+
+    /// Returns the answer if the current list has to stay, and `None` if `list` may replace it.
+    async fn check_list_change(
+        &self,
+        user: &Bytes,
+        list: &v1::DeviceList,
+        request: ListRequest,
+    ) -> Result<Option<CommandStatus>, Status> {
+        let current = self.replicas.read_on_leader(user, |shard| shard.device_list(user)).await?;
         let (current_version, current) = current.unzip();
         if current_version == Some(list.version) && current.as_ref() == Some(&list.signed) {
             // Anybody can read the current list, so it does not authorize a removal.
             let is_removal = matches!(request, ListRequest::Remove(_));
-            return Ok(if is_removal { ItemStatus::Fenced } else { ItemStatus::Ok });
+            return Ok(Some(if is_removal { CommandStatus::Fenced } else { CommandStatus::Ok }));
         }
         if current_version.unwrap_or(0) != list.previous_version {
-            return Ok(ItemStatus::Fenced);
+            return Ok(Some(CommandStatus::Fenced));
         }
         let now_ms = SystemClock::new().unix_ms();
-        check_change(&user, current.as_deref(), &list, request, now_ms, is_authentic)
+        check_change(user, current.as_deref(), list, request, now_ms, is_authentic)
             .map_err(|error| errors::list_refused(&error))?;
-        let v1::DeviceList { version, signed: list, previous_version } = list;
-        let command = SetDeviceList { user, previous_version, version, list };
-        propose_for_status(&self.replicas, Command::SetDeviceList(command)).await
+        Ok(None)
     }
 
     /// Records in the shard which devices the user's signed list contains, if that is not recorded
@@ -227,7 +248,7 @@ impl KeyDirectory {
             && let Some(devices) = listed_devices(&signed)
         {
             let command = SetListedDevices::new(user, version, devices);
-            propose_for_status(&self.replicas, Command::SetListedDevices(command)).await?;
+            propose_for_status(&self.replicas, Ok(Command::SetListedDevices(command))).await?;
         }
         Ok(())
     }
@@ -236,51 +257,91 @@ impl KeyDirectory {
         &self,
         request: v1::RemoveDeviceRequest,
     ) -> Result<v1::RemoveDeviceResponse, Status> {
-        let DeviceRef { user, device: number } = request.device.clone().unwrap_or_default();
+        let device = decode_device(request.device);
+        let user = device.user.clone();
+        let scoped_id = scope_to_removal(&request.request_id, &device);
+        let mut marker = CallMarker::new(&self.replicas, scoped_id);
         let list = request.device_list.unwrap_or_default();
-        let mut status =
-            self.replace_device_list(user.clone(), list, ListRequest::Remove(number)).await?;
+        let change = ListRequest::Remove(device.device.into());
+        let mut status = self.replace_device_list(user.clone(), list, change, &mut marker).await?;
         if status == ItemStatus::Ok {
-            self.name_listed_devices(user.clone()).await?;
+            self.name_listed_devices(user).await?;
             // The device's sessions end before the device is removed, so that no gateway still
             // serves it. The list comes first, so a stolen device leaves it even if this step
             // fails.
-            let revoked =
-                v1::RevokeRequest { devices: vec![self.choose_revocation(user.clone(), number)?] };
-            let results = self.revocations.revoke(revoked).await?.results;
-            status = results.first().map_or(ItemStatus::Unavailable, |result| result.status());
+            status = self.revoke_removed_device(&device, &mut marker).await?;
         }
         if status == ItemStatus::Ok {
-            let device = decode_device(request.device);
-            let would_lose_list = |shard: &Shard| would_lose_list(shard, &device);
-            if self.replicas.read_on_leader(&user, would_lose_list).await? {
-                return Err(errors::removal_awaits_keys());
-            }
-            status = propose_for_status(&self.replicas, Command::Unregister(Unregister { device }))
-                .await?;
+            status = self.unregister_removed_device(device, &mut marker).await?;
         }
         Ok(v1::RemoveDeviceResponse { status: errors::fail_if_retryable(status)?.into() })
     }
 
+    async fn revoke_removed_device(
+        &self,
+        device: &DeviceId,
+        marker: &mut CallMarker,
+    ) -> Result<ItemStatus, Status> {
+        let revoke = |device| Command::Revoke(Revoke { device });
+        let own = revoke(device.clone());
+        let command = match self.choose_revocation(device)? {
+            Some(revoked) => Ok(marker.substitute(&own, revoke(revoked))),
+            None => marker.answer(own, CommandStatus::TooLarge),
+        };
+        let results = self.revocations.propose_revocations(vec![command]).await?;
+        match results.first().map_or(ItemStatus::Unavailable, |result| result.status()) {
+            ItemStatus::TooLarge => Err(errors::no_room_for_revocation()),
+            status => Ok(status),
+        }
+    }
+
     /// Chooses what to revoke when a user removes a device: that device, or all devices of the
     /// user. A shard holds a limited number of revocations, and some are reserved for operators.
-    fn choose_revocation(&self, user: Bytes, device: u32) -> Result<DeviceRef, Status> {
-        let shard = self.replicas.replica_for_user(&user)?.shard().clone();
-        let own = shard.revocation_count_of(&user);
+    /// `None` if it has no room.
+    fn choose_revocation(&self, device: &DeviceId) -> Result<Option<DeviceId>, Status> {
+        let shard = self.replicas.replica_for_user(&device.user)?.shard().clone();
+        let own = shard.revocation_count_of(&device.user);
         let all = shard.revocation_count();
-        match own {
-            0 if all >= limits::REVOCATIONS_BY_USERS_MAX => Err(errors::no_room_for_revocation()),
+        Ok(match own {
+            0 if all >= limits::REVOCATIONS_BY_USERS_MAX => None,
             // A revocation for all devices replaces the user's others, so it needs no room.
             1.. if own >= limits::REVOCATIONS_PER_USER_MAX || all >= limits::REVOCATIONS_SCARCE => {
-                Ok(DeviceRef { user, device: 0 })
+                Some(DeviceId::new(device.user.clone(), ALL_DEVICES))
             }
-            _ => Ok(DeviceRef { user, device }),
-        }
+            _ => Some(device.clone()),
+        })
+    }
+
+    async fn unregister_removed_device(
+        &self,
+        device: DeviceId,
+        marker: &mut CallMarker,
+    ) -> Result<ItemStatus, Status> {
+        let read = |shard: &Shard| would_lose_list(shard, &device);
+        let has_to_wait = self.replicas.read_on_leader(&device.user, read).await?;
+        let unregister = Command::Unregister(Unregister { device });
+        let command = if has_to_wait {
+            // The caller then reads the list again, and makes a new call.
+            let answered = marker.answer(unregister, CommandStatus::Fenced);
+            answered.map_err(|_| errors::removal_awaits_keys())?
+        } else {
+            marker.mark(unregister)
+        };
+        propose_for_status(&self.replicas, Ok(command)).await
     }
 }
 
-fn is_ok(status: switchboard_engine::CommandStatus) -> bool {
-    status == switchboard_engine::CommandStatus::Ok
+/// The mark of a list authorizes the later steps of a removal. So it must not be found by a call that
+/// has the same id, but publishes that list or removes another device.
+fn scope_to_removal(request_id: &[u8], removed: &DeviceId) -> Bytes {
+    if request_id.is_empty() {
+        return Bytes::new();
+    }
+    [request_id, &removed.device.to_le_bytes()].concat().into()
+}
+
+fn is_ok(status: CommandStatus) -> bool {
+    status == CommandStatus::Ok
 }
 
 /// True if removing `removed` has to wait for the keys of a device that was just linked.

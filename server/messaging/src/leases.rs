@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use self::login_budget::LoginLimit;
-use crate::{convert, errors, limits};
+use crate::{call_marks::CallMarker, convert, errors, limits};
 
 /// The gateway and chat processes of the cluster. The leader of the meta group grants their leases.
 pub struct Leases {
@@ -56,9 +56,11 @@ impl Leases {
         request: v1::RegisterRequest,
     ) -> Result<v1::RegisterResponse, Status> {
         let kind = convert::gateway_kind(request.kind());
-        let v1::RegisterRequest { name, address, .. } = request;
+        let v1::RegisterRequest { name, address, request_id, .. } = request;
         let command = Command::RegisterGateway(RegisterGateway { name, address, kind });
-        let Reply::Registered(registered) = self.replicas.propose_meta(command).await? else {
+        let command = CallMarker::new(&self.replicas, request_id).mark(command);
+        let reply = self.replicas.propose_meta(command).await?;
+        let Reply::Registered(registered) = reply.for_caller() else {
             return Err(errors::internal("Register has no reply".to_owned()));
         };
         errors::check_applied(registered.status)?;

@@ -15,6 +15,7 @@
 //!  leases, chats       gateway and chat processes
 //!    ▼
 //!  batch_items         divides a batch by shard, confirms that this node leads each, and proposes items
+//!  call_marks          lets the commands of a call take effect once
 //! ```
 //! Leases and session events are in memory, so clients may have to retry after a restart.
 
@@ -24,6 +25,7 @@
 mod access;
 mod batch_items;
 mod batches;
+mod call_marks;
 mod chats;
 mod convert;
 mod enqueue_stream;

@@ -23,7 +23,9 @@ use switchboard_api::{
     v1::{self, ItemStatus},
     validate,
 };
-use switchboard_engine::{AccessPolicy, Ack, Command, DeviceId, Position, Purge, Reply, Shard};
+use switchboard_engine::{
+    AccessPolicy, Ack, Command, CommandStatus, DeviceId, Position, Purge, Reply, Shard,
+};
 use switchboard_node::{BatchProposal, Replicas, check_owner, propose};
 use switchboard_raft::{Consistency, Group};
 use switchboard_service::budget::reserve_reply;
@@ -32,6 +34,7 @@ use tonic::Status;
 
 use crate::{
     batch_items::{BatchRequest as _, divide_by_led_shard, divide_by_shard, status_of},
+    call_marks::CallMarker,
     convert, errors,
 };
 
@@ -185,16 +188,18 @@ impl Mailboxes {
         request: v1::AckRequest,
         waited: Duration,
     ) -> Result<v1::AckResponse, Status> {
-        let emptied = request.items.iter().filter(|item| removes_all(item));
+        let emptied = request.items.iter().filter(|item| item.empties_mailbox());
         let emptied = emptied.map(|item| decode_device(item.device.clone())).collect();
         let overtaken = self.held_removals.find_overtaken(&self.replicas, emptied, waited).await?;
-        let commands = request.items.into_iter().map(|item| build_ack(item, &overtaken));
+        let mut marker = CallMarker::new(&self.replicas, request.request_id);
+        let build = |item| build_ack(item, &overtaken, &mut marker);
+        let commands = request.items.into_iter().map(build);
         let wait_max = Duration::from_millis(request.wait_ms_max.into());
         let proposal = BatchProposal::propose_within(&self.replicas, commands, wait_max);
         let replies = proposal.replies().await.into_call_replies()?;
         let mut results = Vec::with_capacity(replies.len());
-        for reply in &replies {
-            results.push(match reply {
+        for reply in replies {
+            results.push(match &reply.map(Reply::for_caller) {
                 Ok(Reply::Acked(acked)) => v1::ack_response::Result {
                     status: errors::item_status(acked.status).into(),
                     ack_floor: acked.ack_floor,
@@ -211,18 +216,25 @@ impl Mailboxes {
         request: v1::PurgeRequest,
         waited: Duration,
     ) -> Result<v1::PurgeResponse, Status> {
-        let v1::PurgeRequest { device, reason } = request;
+        let v1::PurgeRequest { device, reason, request_id } = request;
         let device = decode_device(device);
         let group = self.replicas.replica_for_user(&device.user)?;
         let overtaken =
-            self.held_removals.find_overtaken(&self.replicas, vec![device.clone()], waited);
-        if !overtaken.await?.is_empty() {
-            return Err(errors::purge_overtaken(waited));
-        }
-        let command = Command::Purge(Purge { device, reason: reason.clone().into() });
-        let Reply::Purged(purged) = propose(&group, command).await? else {
+            self.held_removals.find_overtaken(&self.replicas, vec![device.clone()], waited).await?;
+        let mut marker = CallMarker::new(&self.replicas, request_id);
+        let purge = Command::Purge(Purge { device, reason: reason.clone().into() });
+        let command = if overtaken.is_empty() {
+            marker.mark(purge)
+        } else {
+            let answered = marker.answer(purge, CommandStatus::Fenced);
+            answered.map_err(|_| errors::purge_overtaken(waited))?
+        };
+        let Reply::Purged(purged) = propose(&group, command).await?.for_caller() else {
             return Err(errors::internal("Purge has no reply".to_owned()));
         };
+        if purged.status == CommandStatus::Fenced {
+            return Err(errors::purge_overtaken(waited));
+        }
         errors::check_applied(purged.status)?;
         // Logged for audits, but without the user: user ids are never logged.
         tracing::warn!(reason, messages = purged.messages, bytes = purged.bytes, "mailbox purged");
@@ -231,20 +243,21 @@ impl Mailboxes {
 }
 
 /// `overtaken` are the devices that have got a message while the call was held.
-fn build_ack(item: v1::ack_request::Item, overtaken: &[DeviceId]) -> Result<Command, ItemStatus> {
+fn build_ack(
+    item: v1::ack_request::Item,
+    overtaken: &[DeviceId],
+    marker: &mut CallMarker,
+) -> Result<Command, ItemStatus> {
     validate::ack_item(&item).map_err(|fault| fault.status())?;
-    let empties_mailbox = removes_all(&item);
+    let empties_mailbox = item.empties_mailbox();
     let v1::ack_request::Item { device, epoch, up_to_seq, seqs } = item;
     let device = decode_device(device);
     if empties_mailbox && overtaken.contains(&device) {
         return Err(ItemStatus::Unavailable);
     }
-    Ok(Command::Ack(Ack { device, epoch, up_to_seq, seqs }))
-}
-
-/// True if an acknowledgement names no message, but means all that wait. No seq exceeds `i64`.
-pub(crate) fn removes_all(item: &v1::ack_request::Item) -> bool {
-    item.up_to_seq >= i64::MAX as u64
+    let command = Command::Ack(Ack { device, epoch, up_to_seq, seqs });
+    // Any other ack names its messages, so a late attempt removes nothing more.
+    Ok(if empties_mailbox { marker.mark(command) } else { command })
 }
 
 /// What a tag needs to know of a message.

@@ -13,7 +13,7 @@ use switchboard_engine::{AccessCommand, Command, Shard};
 use switchboard_node::{Forwarder, Replicas};
 use tonic::Status;
 
-use crate::{batch_items::propose_for_status, errors};
+use crate::{batch_items::propose_for_status, call_marks::CallMarker, errors};
 
 pub(crate) async fn submit_report(
     replicas: &Replicas,
@@ -36,7 +36,9 @@ pub(crate) async fn submit_report(
         }
     }
     let add = AccessCommand::AddReport(id, report.encode_to_vec().into());
-    let status = propose_for_status(replicas, Command::Access(report.reporter, add)).await?;
+    let mut marker = CallMarker::new(replicas, request.request_id);
+    let command = marker.mark(Command::Access(report.reporter, add));
+    let status = propose_for_status(replicas, Ok(command)).await?;
     Ok(v1::SubmitReportResponse { status: status.into() })
 }
 
@@ -80,7 +82,9 @@ pub(crate) async fn remove_report(
 ) -> Result<v1::RemoveReportResponse, Status> {
     let id = validate::user(&request.reporter).and_then(|()| validate::message_id(&request.id));
     let remove = AccessCommand::RemoveReport(id.map_err(|it| errors::invalid_request(&it))?);
-    let status = propose_for_status(replicas, Command::Access(request.reporter, remove)).await?;
+    let mut marker = CallMarker::new(replicas, request.request_id);
+    let command = marker.mark(Command::Access(request.reporter, remove));
+    let status = propose_for_status(replicas, Ok(command)).await?;
     Ok(v1::RemoveReportResponse { status: status.into() })
 }
 

@@ -27,7 +27,6 @@ use crate::{
     convert::user_of,
     errors,
     limits::STREAM_RESPONSES_MAX,
-    mailboxes::removes_all,
     messaging::Messaging,
     reports,
 };
@@ -49,11 +48,21 @@ rpc_table! {
         hold: HoldRule::REPEAT,
         answer: store.sessions.claim(request, waited).await,
     }
+    ClaimService::Cancel for [Gateway, Operator] {
+        check: check_batch(&request, request.items.len()),
+        check: store.sessions.check_cancelling_possible(),
+        forward: CancelClaim,
+        split: CancelClaimRequest.items[v1::cancel_claim_request::Item] => cancel_claim_response,
+        by: |item| user_of(&item.device),
+        hold: HoldRule::REPEAT,
+        answer: store.sessions.cancel_claims(request).await,
+    }
     SessionService::Release for [Gateway, Operator] {
         check: check_operator_if(
             request.items.iter().any(|item| item.epoch == 0), &caller, "Release without an epoch",
         ),
         check: check_batch(&request, request.items.len()),
+        check: valid(validate::request_id(&request.request_id)),
         forward: Release,
         split: ReleaseRequest.items[v1::release_request::Item] => release_response,
         by: |item| user_of(&item.device),
@@ -62,6 +71,7 @@ rpc_table! {
     }
     SessionService::Unregister for [Operator] {
         check: check_batch(&request, request.items.len()),
+        check: valid(validate::request_id(&request.request_id)),
         forward: Unregister,
         split: UnregisterRequest.items[v1::unregister_request::Item] => unregister_response,
         by: |item| user_of(&item.device),
@@ -70,6 +80,7 @@ rpc_table! {
     }
     SessionService::ForgetPushToken for [Chat, Operator] {
         check: check_batch(&request, request.items.len()),
+        check: valid(validate::request_id(&request.request_id)),
         forward: ForgetPushToken,
         split: ForgetPushTokenRequest.items[v1::forget_push_token_request::Item]
             => forget_push_token_response,
@@ -140,10 +151,11 @@ rpc_table! {
             request.items.iter().any(|item| item.epoch == 0), &caller, "Ack without an epoch",
         ),
         check: check_batch(&request, request.items.len()),
+        check: valid(validate::request_id(&request.request_id)),
         forward: Ack,
         split: AckRequest.items[v1::ack_request::Item] => ack_response,
         by: |item| user_of(&item.device),
-        hold: HoldRule::repeat_if(!request.items.iter().any(removes_all)),
+        hold: HoldRule::repeat_if(!request.items.iter().any(|item| item.empties_mailbox())),
         answer: store.mailboxes.ack(request, waited).await,
     }
     MailboxService::Stat for [Gateway, Chat, Operator] {
@@ -162,6 +174,7 @@ rpc_table! {
     MailboxService::Purge for [Operator] {
         check: valid(validate::device("device", request.device.as_ref())),
         check: valid(validate::purge_reason(&request.reason)),
+        check: valid(validate::request_id(&request.request_id)),
         forward: Purge,
         to: UserLeader(user_of(&request.device)),
         hold: HoldRule::ONCE.in_order(),
@@ -172,6 +185,7 @@ rpc_table! {
     GatewayService::Register for [Gateway, Chat, Operator] {
         check: check_registration_role(&caller, request.kind()),
         check: valid(validate::register(&request)),
+        check: valid(validate::request_id(&request.request_id)),
         forward: Register,
         to: MetaLeader,
         hold: HoldRule::ONCE,
@@ -210,6 +224,7 @@ rpc_table! {
     UserService::Revoke for [Operator] {
         check: check_batch(&request, request.devices.len()),
         check: store.revocations.check_revocations_possible(),
+        check: valid(validate::request_id(&request.request_id)),
         forward: Revoke,
         split: RevokeRequest.devices[v1::DeviceRef] => revoke_response,
         by: |device| &device.user,
@@ -219,6 +234,7 @@ rpc_table! {
     UserService::Erase for [Operator] {
         check: check_batch(&request, request.users.len()),
         check: store.revocations.check_revocations_possible(),
+        check: valid(validate::request_id(&request.request_id)),
         forward: Erase,
         split: EraseRequest.users[bytes::Bytes] => erase_response,
         by: |user| user,
@@ -230,6 +246,7 @@ rpc_table! {
     KeyService::Publish for [Gateway, Operator] {
         check: valid(validate::publish_keys(&request)),
         check: store.replicas.check_format_supports_keys(),
+        check: valid(validate::request_id(&request.request_id)),
         forward: PublishKeys,
         to: UserLeader(user_of(&request.device)),
         hold: HoldRule::ONCE,
@@ -254,6 +271,7 @@ rpc_table! {
     KeyService::Remove for [Gateway, Operator] {
         check: valid(validate::remove_device(&request)),
         check: store.replicas.check_format_supports_keys(),
+        check: valid(validate::request_id(&request.request_id)),
         forward: RemoveDevice,
         to: UserLeader(user_of(&request.device)),
         hold: HoldRule::ONCE,
@@ -269,6 +287,7 @@ rpc_table! {
         ),
         check: check_batch(&request, request.items.len()),
         check: store.replicas.check_format_supports_access(),
+        check: valid(validate::request_id(&request.request_id)),
         forward: ChangeAccess,
         split: ChangeAccessRequest.items[v1::change_access_request::Item] => change_access_response,
         by: |item| &item.user,
@@ -295,6 +314,7 @@ rpc_table! {
     AccessService::Charge for [Gateway, Operator] {
         check: check_batch(&request, request.items.len()),
         check: store.replicas.check_format_supports_access(),
+        check: valid(validate::request_id(&request.request_id)),
         forward: Charge,
         split: ChargeRequest.items[v1::charge_request::Item] => charge_response,
         by: |item| &item.user,
@@ -305,6 +325,7 @@ rpc_table! {
     // Users report messages, and the back end collects the reports.
     ReportService::Submit for [Gateway, Operator] {
         check: store.replicas.check_format_supports_access(),
+        check: valid(validate::request_id(&request.request_id)),
         forward: SubmitReport,
         to: UserLeader(request.report.as_ref().map_or(&[], |report| &report.reporter)),
         hold: HoldRule::ONCE,
@@ -319,6 +340,7 @@ rpc_table! {
     }
     ReportService::Remove for [Operator] {
         check: store.replicas.check_format_supports_access(),
+        check: valid(validate::request_id(&request.request_id)),
         forward: RemoveReport,
         to: UserLeader(&request.reporter),
         hold: HoldRule::ONCE,

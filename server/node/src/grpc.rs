@@ -21,9 +21,9 @@ use switchboard_api::{
     limits::GRPC_MESSAGE_BYTES_MAX,
     rpc::{Method as _, split_path},
     v1::methods::{
-        AccessService, CellPeerService, GatewayEventService, GatewayService, KeyService,
-        MailboxService, PeerService, PresenceService, ReportService, SessionService, UserService,
-        ValueCollectionService, ValueService,
+        AccessService, CellPeerService, ClaimService, GatewayEventService, GatewayService,
+        KeyService, MailboxService, PeerService, PresenceService, ReportService, SessionService,
+        UserService, ValueCollectionService, ValueService,
     },
 };
 use switchboard_service::{
@@ -44,10 +44,11 @@ const LARGE_REQUEST_SERVICES: [&str; 3] =
 const INTERNAL_SERVICES: [&str; 2] = [PeerService::NAME, CellPeerService::NAME];
 
 /// The services of clients, which a node that is out of service lets go.
-const CLIENT_SERVICES: [&str; 11] = [
+const CLIENT_SERVICES: [&str; 12] = [
     ValueService::NAME,
     ValueCollectionService::NAME,
     SessionService::NAME,
+    ClaimService::NAME,
     PresenceService::NAME,
     MailboxService::NAME,
     GatewayService::NAME,
@@ -70,10 +71,11 @@ const SERVED_DURING_OUTAGES: [&str; 5] = [
 
 /// The services that are charged to the budget of all clients. The others serve nodes, leases and
 /// operators.
-const BUDGETED_SERVICES: [&str; 8] = [
+const BUDGETED_SERVICES: [&str; 9] = [
     ValueService::NAME,
     ValueCollectionService::NAME,
     SessionService::NAME,
+    ClaimService::NAME,
     PresenceService::NAME,
     MailboxService::NAME,
     KeyService::NAME,

@@ -263,7 +263,7 @@ fn parse_first_api_key(text: &str) -> Option<v1::CreateApiKeyRequest> {
     validate::api_key_name(name).ok()?;
     let sha256 = decode_hex(digits.as_bytes()).filter(|hash| hash.len() == 32)?;
     let scopes = vec![Scope::Values.name().to_owned()];
-    Some(v1::CreateApiKeyRequest { name: name.to_owned(), scopes, sha256 })
+    Some(v1::CreateApiKeyRequest { name: name.to_owned(), scopes, sha256, ..Default::default() })
 }
 
 impl StoreConfig {

@@ -241,6 +241,9 @@ pub struct AccessEntry {
 pub struct ChangeAccessRequest {
     #[prost(message, repeated, tag = "1")]
     pub items: ::prost::alloc::vec::Vec<change_access_request::Item>,
+    /// Optional: 16 random bytes. See "Calls that take effect once" in docs/protocol.md.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub request_id: ::prost::bytes::Bytes,
 }
 /// Nested message and enum types in `ChangeAccessRequest`.
 pub mod change_access_request {
@@ -345,6 +348,9 @@ pub mod check_access_response {
 pub struct ChargeRequest {
     #[prost(message, repeated, tag = "1")]
     pub items: ::prost::alloc::vec::Vec<charge_request::Item>,
+    /// Optional: 16 random bytes. See "Calls that take effect once" in docs/protocol.md.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub request_id: ::prost::bytes::Bytes,
 }
 /// Nested message and enum types in `ChargeRequest`.
 pub mod charge_request {
@@ -985,7 +991,8 @@ pub mod claim_request {
         /// at least a second after a revocation. 0: the device has no such token, and nothing is checked.
         #[prost(uint64, tag = "4")]
         pub token_issued_at_ms: u64,
-        /// For a repeat: the time since the first attempt. The claim then replaces no later one.
+        /// For a repeat: the time since the first attempt. The claim then replaces no later one, and no
+        /// other attempt takes effect after it.
         #[prost(uint32, tag = "5")]
         pub waited_ms: u32,
     }
@@ -1033,16 +1040,54 @@ pub mod claim_response {
         /// Unset: all budgets of the user are full, and the factor is 1.
         #[prost(message, optional, tag = "12")]
         pub budgets: ::core::option::Option<super::charge_response::Result>,
-        /// With UNAVAILABLE: the device has logged in again since this claim was made. Do not repeat it,
-        /// but close its connection.
+        /// With UNAVAILABLE: the device has logged in again since this claim was made, or the claim's
+        /// session has ended. Do not repeat the claim, but close its connection.
         #[prost(bool, tag = "13")]
         pub is_overtaken: bool,
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CancelClaimRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub items: ::prost::alloc::vec::Vec<cancel_claim_request::Item>,
+    #[prost(uint32, tag = "2")]
+    pub gateway_id: u32,
+    #[prost(uint64, tag = "3")]
+    pub incarnation: u64,
+}
+/// Nested message and enum types in `CancelClaimRequest`.
+pub mod cancel_claim_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Item {
+        #[prost(message, optional, tag = "1")]
+        pub device: ::core::option::Option<super::DeviceRef>,
+        /// As in the claim, and not 0.
+        #[prost(uint64, tag = "2")]
+        pub connection_id: u64,
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CancelClaimResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub results: ::prost::alloc::vec::Vec<cancel_claim_response::Result>,
+}
+/// Nested message and enum types in `CancelClaimResponse`.
+pub mod cancel_claim_response {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Result {
+        /// OK also if the claim has got no session.
+        #[prost(enumeration = "super::ItemStatus", tag = "1")]
+        pub status: i32,
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReleaseRequest {
     #[prost(message, repeated, tag = "1")]
     pub items: ::prost::alloc::vec::Vec<release_request::Item>,
+    /// Optional: 16 random bytes. See "Calls that take effect once" in docs/protocol.md.
+    /// Only items without an epoch need it.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub request_id: ::prost::bytes::Bytes,
 }
 /// Nested message and enum types in `ReleaseRequest`.
 pub mod release_request {
@@ -1072,6 +1117,9 @@ pub mod release_response {
 pub struct UnregisterRequest {
     #[prost(message, repeated, tag = "1")]
     pub items: ::prost::alloc::vec::Vec<unregister_request::Item>,
+    /// Optional: 16 random bytes. See "Calls that take effect once" in docs/protocol.md.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub request_id: ::prost::bytes::Bytes,
 }
 /// Nested message and enum types in `UnregisterRequest`.
 pub mod unregister_request {
@@ -1098,6 +1146,9 @@ pub mod unregister_response {
 pub struct ForgetPushTokenRequest {
     #[prost(message, repeated, tag = "1")]
     pub items: ::prost::alloc::vec::Vec<forget_push_token_request::Item>,
+    /// Optional: 16 random bytes. See "Calls that take effect once" in docs/protocol.md.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub request_id: ::prost::bytes::Bytes,
 }
 /// Nested message and enum types in `ForgetPushTokenRequest`.
 pub mod forget_push_token_request {
@@ -1955,6 +2006,303 @@ pub mod session_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// Generated client implementations.
+#[cfg(feature = "grpc")]
+pub mod claim_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Takes back claims that a gateway has given up.
+    #[derive(Debug, Clone)]
+    pub struct ClaimServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl ClaimServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> ClaimServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ClaimServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ClaimServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Ends the session that a claim has got, and refuses its later attempts. Repeat an item until it is
+        /// OK. Fails with FAILED_PRECONDITION until the cluster writes storage format 10.
+        pub async fn cancel(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CancelClaimRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CancelClaimResponse>,
+            tonic::Status,
+        > {
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ClaimService/Cancel";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "grpc")]
+pub mod claim_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ClaimServiceServer.
+    #[async_trait]
+    pub trait ClaimService: std::marker::Send + std::marker::Sync + 'static {
+        /// Ends the session that a claim has got, and refuses its later attempts. Repeat an item until it is
+        /// OK. Fails with FAILED_PRECONDITION until the cluster writes storage format 10.
+        async fn cancel(
+            &self,
+            request: tonic::Request<super::CancelClaimRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CancelClaimResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Takes back claims that a gateway has given up.
+    #[derive(Debug)]
+    pub struct ClaimServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ClaimServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for ClaimServiceServer<T>
+    where
+        T: ClaimService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/switchboard.v1.ClaimService/Cancel" => {
+                    #[allow(non_camel_case_types)]
+                    struct CancelSvc<T: ClaimService>(pub Arc<T>);
+                    impl<
+                        T: ClaimService,
+                    > tonic::server::UnaryService<super::CancelClaimRequest>
+                    for CancelSvc<T> {
+                        type Response = super::CancelClaimResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CancelClaimRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ClaimService>::cancel(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CancelSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ClaimServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "switchboard.v1.ClaimService";
+    impl<T> tonic::server::NamedService for ClaimServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RegisterRequest {
     /// 1 to 64 bytes of UTF-8, chosen by the operator. Unique among the processes of a kind.
@@ -1966,6 +2314,9 @@ pub struct RegisterRequest {
     pub address: ::prost::alloc::string::String,
     #[prost(enumeration = "register_request::Kind", tag = "3")]
     pub kind: i32,
+    /// Optional: 16 random bytes. See "Calls that take effect once" in docs/protocol.md.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub request_id: ::prost::bytes::Bytes,
 }
 /// Nested message and enum types in `RegisterRequest`.
 pub mod register_request {
@@ -2814,6 +3165,10 @@ pub struct AckRequest {
     /// is used. Nodes of release 0.2 and earlier never wait.
     #[prost(uint32, tag = "2")]
     pub wait_ms_max: u32,
+    /// Optional: 16 random bytes. See "Calls that take effect once" in docs/protocol.md.
+    /// Only items that empty their mailbox need it.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub request_id: ::prost::bytes::Bytes,
 }
 /// Nested message and enum types in `AckRequest`.
 pub mod ack_request {
@@ -2919,6 +3274,9 @@ pub struct PurgeRequest {
     /// For the audit log, 1 to 256 bytes.
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
+    /// Optional: 16 random bytes. See "Calls that take effect once" in docs/protocol.md.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub request_id: ::prost::bytes::Bytes,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PurgeResponse {
@@ -3593,6 +3951,9 @@ pub struct AddNodeRequest {
     /// the node, because its votes and log entries are lost, and then adds it again.
     #[prost(bool, tag = "3")]
     pub lost_disk: bool,
+    /// Optional: a random number. See "Calls that take effect once" in docs/protocol.md.
+    #[prost(fixed64, tag = "4")]
+    pub request_id: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddNodeResponse {
@@ -3603,6 +3964,9 @@ pub struct AddNodeResponse {
 pub struct RemoveNodeRequest {
     #[prost(uint64, tag = "1")]
     pub node_id: u64,
+    /// Optional: a random number. See "Calls that take effect once" in docs/protocol.md.
+    #[prost(fixed64, tag = "2")]
+    pub request_id: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveNodeResponse {
@@ -3618,6 +3982,9 @@ pub struct DrainNodeRequest {
     /// Move the replicas although a target lacks memory or disk space, or one zone gets a majority.
     #[prost(bool, tag = "3")]
     pub force: bool,
+    /// Optional: a random number. See "Calls that take effect once" in docs/protocol.md.
+    #[prost(fixed64, tag = "4")]
+    pub request_id: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DrainNodeResponse {
@@ -3665,11 +4032,17 @@ pub struct ApplyPlanRequest {
     /// the placement has changed since the plan. A release before 0.6.0 makes only these moves.
     #[prost(bool, tag = "5")]
     pub rebalance: bool,
+    /// Optional: a random number. See "Calls that take effect once" in docs/protocol.md.
+    #[prost(fixed64, tag = "6")]
+    pub request_id: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MoveShardRequest {
     #[prost(message, optional, tag = "1")]
     pub replica: ::core::option::Option<ReplicaMove>,
+    /// Optional: a random number. See "Calls that take effect once" in docs/protocol.md.
+    #[prost(fixed64, tag = "2")]
+    pub request_id: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AbortMoveRequest {
@@ -3678,6 +4051,9 @@ pub struct AbortMoveRequest {
     /// Every abort ends a rebalance. With this, it aborts no move.
     #[prost(bool, tag = "2")]
     pub ends_only_rebalance: bool,
+    /// Optional: a random number. See "Calls that take effect once" in docs/protocol.md.
+    #[prost(fixed64, tag = "3")]
+    pub request_id: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AbortMoveResponse {}
@@ -4130,6 +4506,9 @@ pub struct TransferLeaderRequest {
     pub shard: u32,
     #[prost(uint64, tag = "2")]
     pub to_node_id: u64,
+    /// Optional: a random number. See "Calls that take effect once" in docs/protocol.md.
+    #[prost(fixed64, tag = "3")]
+    pub request_id: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransferLeaderResponse {}
@@ -5990,6 +6369,9 @@ pub struct CreateApiKeyRequest {
     /// The SHA-256 hash of a random key that the caller has made. Empty: the store makes a key.
     #[prost(bytes = "bytes", tag = "3")]
     pub sha256: ::prost::bytes::Bytes,
+    /// Optional: a random number. See "Calls that take effect once" in docs/protocol.md.
+    #[prost(fixed64, tag = "4")]
+    pub request_id: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateApiKeyResponse {
@@ -6435,6 +6817,859 @@ pub mod api_key_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "switchboard.v1.ApiKeyService";
     impl<T> tonic::server::NamedService for ApiKeyServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeCellsRequest {
+    /// Optional: a random number. See "Calls that take effect once" in docs/protocol.md.
+    #[prost(fixed64, tag = "8")]
+    pub request_id: u64,
+    #[prost(oneof = "change_cells_request::Change", tags = "1, 2, 3, 4, 5, 6, 7")]
+    pub change: ::core::option::Option<change_cells_request::Change>,
+}
+/// Nested message and enum types in `ChangeCellsRequest`.
+pub mod change_cells_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Settings {
+        /// Up to 64 letters, digits, `-`, `_` and `.`.
+        #[prost(string, tag = "1")]
+        pub name: ::prost::alloc::string::String,
+        /// Where devices reach the cell's gateways: up to 8 URLs. Without any, no device is redirected there.
+        #[prost(string, repeated, tag = "2")]
+        pub device_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Add {
+        #[prost(message, optional, tag = "1")]
+        pub settings: ::core::option::Option<Settings>,
+        /// A node of the new cell, as `host:port`.
+        #[prost(string, tag = "2")]
+        pub address: ::prost::alloc::string::String,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Move {
+        #[prost(uint32, tag = "1")]
+        pub shard: u32,
+        /// The name of a cell.
+        #[prost(string, tag = "2")]
+        pub to: ::prost::alloc::string::String,
+        /// Fail with NEEDS_SPLIT, instead of splitting a cluster that has the default number of shards.
+        #[prost(bool, tag = "3")]
+        pub refuse_split: bool,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Resume {
+        #[prost(string, tag = "1")]
+        pub name: ::prost::alloc::string::String,
+        /// Go on although other cells do not answer. If one of them knows a newer owner of a shard, what
+        /// this cell writes to that shard will be lost.
+        #[prost(bool, tag = "2")]
+        pub force: bool,
+        /// Nodes of other cells whose addresses this cell does not know, separated by commas.
+        #[prost(string, tag = "3")]
+        pub address: ::prost::alloc::string::String,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Remove {
+        /// All other cells must answer.
+        #[prost(string, repeated, tag = "1")]
+        pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+        /// The cells are lost: give up the data of their shards.
+        #[prost(bool, tag = "2")]
+        pub force: bool,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Change {
+        /// Makes this cluster the first cell, which owns all shards.
+        #[prost(message, tag = "1")]
+        Init(Settings),
+        /// Adds an empty cluster. The first cell that is not removed decides this.
+        #[prost(message, tag = "2")]
+        Add(Add),
+        /// Replaces the URLs of a cell.
+        #[prost(message, tag = "3")]
+        Set(Settings),
+        /// Begins to hand a shard over. Its owner decides this.
+        #[prost(message, tag = "4")]
+        BeginMove(Move),
+        /// The shard whose move is to be undone.
+        #[prost(uint32, tag = "5")]
+        AbortMove(u32),
+        /// Lets this cluster serve as the cell, after a restore from a backup or after an outage.
+        #[prost(message, tag = "6")]
+        Resume(Resume),
+        /// Takes cells out for good. The first cell that remains decides this.
+        #[prost(message, tag = "7")]
+        Remove(Remove),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeCellsResponse {
+    /// After `resume` or `remove`: the shards that this call has started empty.
+    #[prost(uint32, repeated, tag = "1")]
+    pub lost_shards: ::prost::alloc::vec::Vec<u32>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListCellsRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListCellsResponse {
+    /// Empty if this cluster is not a cell.
+    #[prost(message, repeated, tag = "1")]
+    pub cells: ::prost::alloc::vec::Vec<CellStatus>,
+    /// The cell that answers.
+    #[prost(string, tag = "2")]
+    pub own_name: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "3")]
+    pub moves: ::prost::alloc::vec::Vec<CellMove>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CellStatus {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(enumeration = "cell_status::State", tag = "2")]
+    pub state: i32,
+    #[prost(uint32, repeated, tag = "3")]
+    pub shards: ::prost::alloc::vec::Vec<u32>,
+    /// Some of its nodes.
+    #[prost(string, repeated, tag = "4")]
+    pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "5")]
+    pub device_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Rises with each restore.
+    #[prost(uint32, tag = "6")]
+    pub generation: u32,
+}
+/// Nested message and enum types in `CellStatus`.
+pub mod cell_status {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum State {
+        Unreachable = 0,
+        Serving = 1,
+        /// It waits until all its nodes have dropped their empty shards.
+        Joining = 2,
+        /// It is restored from a backup, and serves after `resume`.
+        Restored = 3,
+        /// Another cluster was restored from its backup and has taken its place.
+        Replaced = 4,
+        /// Listed only by the cell itself, and while a removal has not given its shards a new owner.
+        Removed = 5,
+        /// It has been down, and serves once every other cell has answered, or after `resume`.
+        Waiting = 6,
+    }
+    impl State {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unreachable => "UNREACHABLE",
+                Self::Serving => "SERVING",
+                Self::Joining => "JOINING",
+                Self::Restored => "RESTORED",
+                Self::Replaced => "REPLACED",
+                Self::Removed => "REMOVED",
+                Self::Waiting => "WAITING",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "UNREACHABLE" => Some(Self::Unreachable),
+                "SERVING" => Some(Self::Serving),
+                "JOINING" => Some(Self::Joining),
+                "RESTORED" => Some(Self::Restored),
+                "REPLACED" => Some(Self::Replaced),
+                "REMOVED" => Some(Self::Removed),
+                "WAITING" => Some(Self::Waiting),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CellMove {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    #[prost(string, tag = "2")]
+    pub from: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub to: ::prost::alloc::string::String,
+    /// The shard's owner is settled, and the move can no longer be aborted.
+    #[prost(bool, tag = "4")]
+    pub is_decided: bool,
+    /// Why nodes of the new cell make no copy. The move needs a majority.
+    #[prost(string, repeated, tag = "5")]
+    pub failures: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CellPeerMessage {
+    /// See `raft/src/cell_protocol.rs`.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub content: ::prost::bytes::Bytes,
+}
+/// Generated client implementations.
+#[cfg(feature = "grpc")]
+pub mod cell_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Spreads the shards over several clusters, the cells. Any node of any cell takes these calls.
+    #[derive(Debug, Clone)]
+    pub struct CellServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl CellServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> CellServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> CellServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            CellServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns when the change is durable in the cell that decides it. Safe to repeat. The reason
+        /// CELL_BUSY means that a move or a split has to end first.
+        pub async fn change(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChangeCellsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeCellsResponse>,
+            tonic::Status,
+        > {
+            use crate::rpc::client;
+            let path = "/switchboard.v1.CellService/Change";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
+        }
+        /// Also asks the other cells, for up to 3 s.
+        pub async fn list(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListCellsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListCellsResponse>,
+            tonic::Status,
+        > {
+            use crate::rpc::client;
+            let path = "/switchboard.v1.CellService/List";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "grpc")]
+pub mod cell_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with CellServiceServer.
+    #[async_trait]
+    pub trait CellService: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns when the change is durable in the cell that decides it. Safe to repeat. The reason
+        /// CELL_BUSY means that a move or a split has to end first.
+        async fn change(
+            &self,
+            request: tonic::Request<super::ChangeCellsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeCellsResponse>,
+            tonic::Status,
+        >;
+        /// Also asks the other cells, for up to 3 s.
+        async fn list(
+            &self,
+            request: tonic::Request<super::ListCellsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListCellsResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Spreads the shards over several clusters, the cells. Any node of any cell takes these calls.
+    #[derive(Debug)]
+    pub struct CellServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> CellServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for CellServiceServer<T>
+    where
+        T: CellService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/switchboard.v1.CellService/Change" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChangeSvc<T: CellService>(pub Arc<T>);
+                    impl<
+                        T: CellService,
+                    > tonic::server::UnaryService<super::ChangeCellsRequest>
+                    for ChangeSvc<T> {
+                        type Response = super::ChangeCellsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ChangeCellsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as CellService>::change(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChangeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/switchboard.v1.CellService/List" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListSvc<T: CellService>(pub Arc<T>);
+                    impl<
+                        T: CellService,
+                    > tonic::server::UnaryService<super::ListCellsRequest>
+                    for ListSvc<T> {
+                        type Response = super::ListCellsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListCellsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as CellService>::list(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for CellServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "switchboard.v1.CellService";
+    impl<T> tonic::server::NamedService for CellServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated client implementations.
+#[cfg(feature = "grpc")]
+pub mod cell_peer_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Served by store nodes to the nodes of other cells. Not part of the contract with clients.
+    #[derive(Debug, Clone)]
+    pub struct CellPeerServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl CellPeerServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> CellPeerServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> CellPeerServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            CellPeerServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        pub async fn call(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CellPeerMessage>,
+        ) -> std::result::Result<
+            tonic::Response<super::CellPeerMessage>,
+            tonic::Status,
+        > {
+            use crate::rpc::client;
+            let path = "/switchboard.v1.CellPeerService/Call";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "grpc")]
+pub mod cell_peer_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with CellPeerServiceServer.
+    #[async_trait]
+    pub trait CellPeerService: std::marker::Send + std::marker::Sync + 'static {
+        async fn call(
+            &self,
+            request: tonic::Request<super::CellPeerMessage>,
+        ) -> std::result::Result<tonic::Response<super::CellPeerMessage>, tonic::Status>;
+    }
+    /// Served by store nodes to the nodes of other cells. Not part of the contract with clients.
+    #[derive(Debug)]
+    pub struct CellPeerServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> CellPeerServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for CellPeerServiceServer<T>
+    where
+        T: CellPeerService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/switchboard.v1.CellPeerService/Call" => {
+                    #[allow(non_camel_case_types)]
+                    struct CallSvc<T: CellPeerService>(pub Arc<T>);
+                    impl<
+                        T: CellPeerService,
+                    > tonic::server::UnaryService<super::CellPeerMessage>
+                    for CallSvc<T> {
+                        type Response = super::CellPeerMessage;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CellPeerMessage>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as CellPeerService>::call(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CallSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for CellPeerServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "switchboard.v1.CellPeerService";
+    impl<T> tonic::server::NamedService for CellPeerServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
@@ -6889,6 +8124,10 @@ pub struct PublishKeysRequest {
     /// from the login token.
     #[prost(bool, tag = "4")]
     pub forbids_reset: bool,
+    /// Optional: 16 random bytes. See "Calls that take effect once" in docs/protocol.md.
+    /// A gateway ignores the id that a device sends.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub request_id: ::prost::bytes::Bytes,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PublishKeysResponse {
@@ -6956,6 +8195,10 @@ pub struct RemoveDeviceRequest {
     /// The next list, without this device. It must have the key of the current one.
     #[prost(message, optional, tag = "2")]
     pub device_list: ::core::option::Option<DeviceList>,
+    /// Optional: 16 random bytes. See "Calls that take effect once" in docs/protocol.md.
+    /// A gateway ignores the id that a device sends.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub request_id: ::prost::bytes::Bytes,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveDeviceResponse {
@@ -7532,6 +8775,9 @@ pub struct Report {
 pub struct SubmitReportRequest {
     #[prost(message, optional, tag = "1")]
     pub report: ::core::option::Option<Report>,
+    /// Optional: 16 random bytes. See "Calls that take effect once" in docs/protocol.md.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub request_id: ::prost::bytes::Bytes,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SubmitReportResponse {
@@ -7564,6 +8810,9 @@ pub struct RemoveReportRequest {
     pub reporter: ::prost::bytes::Bytes,
     #[prost(bytes = "bytes", tag = "2")]
     pub id: ::prost::bytes::Bytes,
+    /// Optional: 16 random bytes. See "Calls that take effect once" in docs/protocol.md.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub request_id: ::prost::bytes::Bytes,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveReportResponse {
@@ -8013,9 +9262,16 @@ pub struct BeginSplitRequest {
     /// memory or the disk space for the copy of a shard.
     #[prost(bool, tag = "3")]
     pub force: bool,
+    /// Optional: a random number. See "Calls that take effect once" in docs/protocol.md.
+    #[prost(fixed64, tag = "4")]
+    pub request_id: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct AbortSplitRequest {}
+pub struct AbortSplitRequest {
+    /// Optional: a random number. See "Calls that take effect once" in docs/protocol.md.
+    #[prost(fixed64, tag = "1")]
+    pub request_id: u64,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SplitProgressRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8468,6 +9724,9 @@ pub struct RevokeRequest {
     /// Device 0: all devices of the user.
     #[prost(message, repeated, tag = "1")]
     pub devices: ::prost::alloc::vec::Vec<DeviceRef>,
+    /// Optional: 16 random bytes. See "Calls that take effect once" in docs/protocol.md.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub request_id: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RevokeResponse {
@@ -8493,6 +9752,9 @@ pub mod revoke_response {
 pub struct EraseRequest {
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub users: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Optional: 16 random bytes. See "Calls that take effect once" in docs/protocol.md.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub request_id: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EraseResponse {
@@ -10480,7 +11742,7 @@ pub struct ForwardedCall {
     pub waited_ms: u32,
     #[prost(
         oneof = "forwarded_call::Call",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40, 41, 42, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40, 41, 42, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 103, 104"
     )]
     pub call: ::core::option::Option<forwarded_call::Call>,
 }
@@ -10601,6 +11863,11 @@ pub mod forwarded_call {
         Events(super::ListEventsRequest),
         #[prost(message, tag = "102")]
         TellBatch(super::TellBatchRequest),
+        /// These two are sent from format 10 on.
+        #[prost(message, tag = "103")]
+        CancelClaim(super::CancelClaimRequest),
+        #[prost(message, tag = "104")]
+        ChangeCells(super::ChangeCellsRequest),
     }
 }
 /// Sent to the leader of a group.
@@ -11221,7 +12488,7 @@ pub mod peer_answer {
 pub struct ForwardedAnswer {
     #[prost(
         oneof = "forwarded_answer::Answer",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40, 41, 42, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40, 41, 42, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 103, 104"
     )]
     pub answer: ::core::option::Option<forwarded_answer::Answer>,
 }
@@ -11342,6 +12609,10 @@ pub mod forwarded_answer {
         Events(super::ListEventsResponse),
         #[prost(message, tag = "102")]
         TellBatch(super::TellBatchResponse),
+        #[prost(message, tag = "103")]
+        CancelClaim(super::CancelClaimResponse),
+        #[prost(message, tag = "104")]
+        ChangeCells(super::ChangeCellsResponse),
     }
 }
 /// A gRPC status.
@@ -14486,856 +15757,6 @@ pub mod presence_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ChangeCellsRequest {
-    #[prost(oneof = "change_cells_request::Change", tags = "1, 2, 3, 4, 5, 6, 7")]
-    pub change: ::core::option::Option<change_cells_request::Change>,
-}
-/// Nested message and enum types in `ChangeCellsRequest`.
-pub mod change_cells_request {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-    pub struct Settings {
-        /// Up to 64 letters, digits, `-`, `_` and `.`.
-        #[prost(string, tag = "1")]
-        pub name: ::prost::alloc::string::String,
-        /// Where devices reach the cell's gateways: up to 8 URLs. Without any, no device is redirected there.
-        #[prost(string, repeated, tag = "2")]
-        pub device_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    }
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-    pub struct Add {
-        #[prost(message, optional, tag = "1")]
-        pub settings: ::core::option::Option<Settings>,
-        /// A node of the new cell, as `host:port`.
-        #[prost(string, tag = "2")]
-        pub address: ::prost::alloc::string::String,
-    }
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-    pub struct Move {
-        #[prost(uint32, tag = "1")]
-        pub shard: u32,
-        /// The name of a cell.
-        #[prost(string, tag = "2")]
-        pub to: ::prost::alloc::string::String,
-        /// Fail with NEEDS_SPLIT, instead of splitting a cluster that has the default number of shards.
-        #[prost(bool, tag = "3")]
-        pub refuse_split: bool,
-    }
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-    pub struct Resume {
-        #[prost(string, tag = "1")]
-        pub name: ::prost::alloc::string::String,
-        /// Go on although other cells do not answer. If one of them knows a newer owner of a shard, what
-        /// this cell writes to that shard will be lost.
-        #[prost(bool, tag = "2")]
-        pub force: bool,
-        /// Nodes of other cells whose addresses this cell does not know, separated by commas.
-        #[prost(string, tag = "3")]
-        pub address: ::prost::alloc::string::String,
-    }
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-    pub struct Remove {
-        /// All other cells must answer.
-        #[prost(string, repeated, tag = "1")]
-        pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-        /// The cells are lost: give up the data of their shards.
-        #[prost(bool, tag = "2")]
-        pub force: bool,
-    }
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub enum Change {
-        /// Makes this cluster the first cell, which owns all shards.
-        #[prost(message, tag = "1")]
-        Init(Settings),
-        /// Adds an empty cluster. The first cell that is not removed decides this.
-        #[prost(message, tag = "2")]
-        Add(Add),
-        /// Replaces the URLs of a cell.
-        #[prost(message, tag = "3")]
-        Set(Settings),
-        /// Begins to hand a shard over. Its owner decides this.
-        #[prost(message, tag = "4")]
-        BeginMove(Move),
-        /// The shard whose move is to be undone.
-        #[prost(uint32, tag = "5")]
-        AbortMove(u32),
-        /// Lets this cluster serve as the cell, after a restore from a backup or after an outage.
-        #[prost(message, tag = "6")]
-        Resume(Resume),
-        /// Takes cells out for good. The first cell that remains decides this.
-        #[prost(message, tag = "7")]
-        Remove(Remove),
-    }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ChangeCellsResponse {
-    /// After `resume` or `remove`: the shards that this call has started empty.
-    #[prost(uint32, repeated, tag = "1")]
-    pub lost_shards: ::prost::alloc::vec::Vec<u32>,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListCellsRequest {}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ListCellsResponse {
-    /// Empty if this cluster is not a cell.
-    #[prost(message, repeated, tag = "1")]
-    pub cells: ::prost::alloc::vec::Vec<CellStatus>,
-    /// The cell that answers.
-    #[prost(string, tag = "2")]
-    pub own_name: ::prost::alloc::string::String,
-    #[prost(message, repeated, tag = "3")]
-    pub moves: ::prost::alloc::vec::Vec<CellMove>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CellStatus {
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    #[prost(enumeration = "cell_status::State", tag = "2")]
-    pub state: i32,
-    #[prost(uint32, repeated, tag = "3")]
-    pub shards: ::prost::alloc::vec::Vec<u32>,
-    /// Some of its nodes.
-    #[prost(string, repeated, tag = "4")]
-    pub addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    #[prost(string, repeated, tag = "5")]
-    pub device_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Rises with each restore.
-    #[prost(uint32, tag = "6")]
-    pub generation: u32,
-}
-/// Nested message and enum types in `CellStatus`.
-pub mod cell_status {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
-    #[repr(i32)]
-    pub enum State {
-        Unreachable = 0,
-        Serving = 1,
-        /// It waits until all its nodes have dropped their empty shards.
-        Joining = 2,
-        /// It is restored from a backup, and serves after `resume`.
-        Restored = 3,
-        /// Another cluster was restored from its backup and has taken its place.
-        Replaced = 4,
-        /// Listed only by the cell itself, and while a removal has not given its shards a new owner.
-        Removed = 5,
-        /// It has been down, and serves once every other cell has answered, or after `resume`.
-        Waiting = 6,
-    }
-    impl State {
-        /// String value of the enum field names used in the ProtoBuf definition.
-        ///
-        /// The values are not transformed in any way and thus are considered stable
-        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-        pub fn as_str_name(&self) -> &'static str {
-            match self {
-                Self::Unreachable => "UNREACHABLE",
-                Self::Serving => "SERVING",
-                Self::Joining => "JOINING",
-                Self::Restored => "RESTORED",
-                Self::Replaced => "REPLACED",
-                Self::Removed => "REMOVED",
-                Self::Waiting => "WAITING",
-            }
-        }
-        /// Creates an enum from field names used in the ProtoBuf definition.
-        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-            match value {
-                "UNREACHABLE" => Some(Self::Unreachable),
-                "SERVING" => Some(Self::Serving),
-                "JOINING" => Some(Self::Joining),
-                "RESTORED" => Some(Self::Restored),
-                "REPLACED" => Some(Self::Replaced),
-                "REMOVED" => Some(Self::Removed),
-                "WAITING" => Some(Self::Waiting),
-                _ => None,
-            }
-        }
-    }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CellMove {
-    #[prost(uint32, tag = "1")]
-    pub shard: u32,
-    #[prost(string, tag = "2")]
-    pub from: ::prost::alloc::string::String,
-    #[prost(string, tag = "3")]
-    pub to: ::prost::alloc::string::String,
-    /// The shard's owner is settled, and the move can no longer be aborted.
-    #[prost(bool, tag = "4")]
-    pub is_decided: bool,
-    /// Why nodes of the new cell make no copy. The move needs a majority.
-    #[prost(string, repeated, tag = "5")]
-    pub failures: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CellPeerMessage {
-    /// See `raft/src/cell_protocol.rs`.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub content: ::prost::bytes::Bytes,
-}
-/// Generated client implementations.
-#[cfg(feature = "grpc")]
-pub mod cell_service_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Spreads the shards over several clusters, the cells. Any node of any cell takes these calls.
-    #[derive(Debug, Clone)]
-    pub struct CellServiceClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl CellServiceClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
-    impl<T> CellServiceClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> CellServiceClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            CellServiceClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Returns when the change is durable in the cell that decides it. Safe to repeat. The reason
-        /// CELL_BUSY means that a move or a split has to end first.
-        pub async fn change(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ChangeCellsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ChangeCellsResponse>,
-            tonic::Status,
-        > {
-            use crate::rpc::client;
-            let path = "/switchboard.v1.CellService/Change";
-            let request = request.into_request().map(client::OutgoingRequests::single);
-            client::decode(client::call(&mut self.inner, path, request).await)
-        }
-        /// Also asks the other cells, for up to 3 s.
-        pub async fn list(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListCellsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListCellsResponse>,
-            tonic::Status,
-        > {
-            use crate::rpc::client;
-            let path = "/switchboard.v1.CellService/List";
-            let request = request.into_request().map(client::OutgoingRequests::single);
-            client::decode(client::call(&mut self.inner, path, request).await)
-        }
-    }
-}
-/// Generated server implementations.
-#[cfg(feature = "grpc")]
-pub mod cell_service_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with CellServiceServer.
-    #[async_trait]
-    pub trait CellService: std::marker::Send + std::marker::Sync + 'static {
-        /// Returns when the change is durable in the cell that decides it. Safe to repeat. The reason
-        /// CELL_BUSY means that a move or a split has to end first.
-        async fn change(
-            &self,
-            request: tonic::Request<super::ChangeCellsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ChangeCellsResponse>,
-            tonic::Status,
-        >;
-        /// Also asks the other cells, for up to 3 s.
-        async fn list(
-            &self,
-            request: tonic::Request<super::ListCellsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListCellsResponse>,
-            tonic::Status,
-        >;
-    }
-    /// Spreads the shards over several clusters, the cells. Any node of any cell takes these calls.
-    #[derive(Debug)]
-    pub struct CellServiceServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> CellServiceServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for CellServiceServer<T>
-    where
-        T: CellService,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/switchboard.v1.CellService/Change" => {
-                    #[allow(non_camel_case_types)]
-                    struct ChangeSvc<T: CellService>(pub Arc<T>);
-                    impl<
-                        T: CellService,
-                    > tonic::server::UnaryService<super::ChangeCellsRequest>
-                    for ChangeSvc<T> {
-                        type Response = super::ChangeCellsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ChangeCellsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as CellService>::change(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ChangeSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/switchboard.v1.CellService/List" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListSvc<T: CellService>(pub Arc<T>);
-                    impl<
-                        T: CellService,
-                    > tonic::server::UnaryService<super::ListCellsRequest>
-                    for ListSvc<T> {
-                        type Response = super::ListCellsResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListCellsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as CellService>::list(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for CellServiceServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "switchboard.v1.CellService";
-    impl<T> tonic::server::NamedService for CellServiceServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
-/// Generated client implementations.
-#[cfg(feature = "grpc")]
-pub mod cell_peer_service_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Served by store nodes to the nodes of other cells. Not part of the contract with clients.
-    #[derive(Debug, Clone)]
-    pub struct CellPeerServiceClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl CellPeerServiceClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
-    impl<T> CellPeerServiceClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> CellPeerServiceClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            CellPeerServiceClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        pub async fn call(
-            &mut self,
-            request: impl tonic::IntoRequest<super::CellPeerMessage>,
-        ) -> std::result::Result<
-            tonic::Response<super::CellPeerMessage>,
-            tonic::Status,
-        > {
-            use crate::rpc::client;
-            let path = "/switchboard.v1.CellPeerService/Call";
-            let request = request.into_request().map(client::OutgoingRequests::single);
-            client::decode(client::call(&mut self.inner, path, request).await)
-        }
-    }
-}
-/// Generated server implementations.
-#[cfg(feature = "grpc")]
-pub mod cell_peer_service_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with CellPeerServiceServer.
-    #[async_trait]
-    pub trait CellPeerService: std::marker::Send + std::marker::Sync + 'static {
-        async fn call(
-            &self,
-            request: tonic::Request<super::CellPeerMessage>,
-        ) -> std::result::Result<tonic::Response<super::CellPeerMessage>, tonic::Status>;
-    }
-    /// Served by store nodes to the nodes of other cells. Not part of the contract with clients.
-    #[derive(Debug)]
-    pub struct CellPeerServiceServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> CellPeerServiceServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for CellPeerServiceServer<T>
-    where
-        T: CellPeerService,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/switchboard.v1.CellPeerService/Call" => {
-                    #[allow(non_camel_case_types)]
-                    struct CallSvc<T: CellPeerService>(pub Arc<T>);
-                    impl<
-                        T: CellPeerService,
-                    > tonic::server::UnaryService<super::CellPeerMessage>
-                    for CallSvc<T> {
-                        type Response = super::CellPeerMessage;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CellPeerMessage>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as CellPeerService>::call(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CallSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for CellPeerServiceServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "switchboard.v1.CellPeerService";
-    impl<T> tonic::server::NamedService for CellPeerServiceServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
 #[cfg(feature = "grpc")]
 #[doc(hidden)]
 pub mod methods {
@@ -15355,6 +15776,9 @@ pub mod methods {
             Locate(Single v1::LocateRequest) -> Single v1::LocateResponse;
             LocateStream(Streamed v1::LocateStreamRequest) -> Streamed crate::LocateStreamResponse;
             Watch(Single v1::WatchRequest) -> Streamed v1::WatchResponse;
+        }
+        ClaimService {
+            Cancel(Single v1::CancelClaimRequest) -> Single v1::CancelClaimResponse;
         }
         GatewayService {
             Register(Single v1::RegisterRequest) -> Single v1::RegisterResponse;
@@ -15397,6 +15821,13 @@ pub mod methods {
             Create(Single v1::CreateApiKeyRequest) -> Single v1::CreateApiKeyResponse;
             List(Single v1::ListApiKeysRequest) -> Single v1::ListApiKeysResponse;
             Revoke(Single v1::RevokeApiKeyRequest) -> Single v1::RevokeApiKeyResponse;
+        }
+        CellService {
+            Change(Single v1::ChangeCellsRequest) -> Single v1::ChangeCellsResponse;
+            List(Single v1::ListCellsRequest) -> Single v1::ListCellsResponse;
+        }
+        CellPeerService {
+            Call(Single v1::CellPeerMessage) -> Single v1::CellPeerMessage;
         }
         HistoryService {
             ListEvents(Single v1::ListEventsRequest) -> Single v1::ListEventsResponse;
@@ -15460,13 +15891,6 @@ pub mod methods {
         PresenceService {
             Watch(Streamed v1::WatchPresenceRequest) -> Streamed v1::WatchPresenceResponse;
         }
-        CellService {
-            Change(Single v1::ChangeCellsRequest) -> Single v1::ChangeCellsResponse;
-            List(Single v1::ListCellsRequest) -> Single v1::ListCellsResponse;
-        }
-        CellPeerService {
-            Call(Single v1::CellPeerMessage) -> Single v1::CellPeerMessage;
-        }
     }
     crate::rpc::wire_messages! {
         crate::LocateStreamResponse,
@@ -15482,6 +15906,8 @@ pub mod methods {
         v1::BackupRequest,
         v1::BackupResponse,
         v1::BeginSplitRequest,
+        v1::CancelClaimRequest,
+        v1::CancelClaimResponse,
         v1::CellPeerMessage,
         v1::ChangeAccessRequest,
         v1::ChangeAccessResponse,
@@ -15684,5 +16110,7 @@ pub mod methods {
         ReportedEntries(v1::ReportedEntriesRequest) -> v1::ReportedEntriesResponse;
         Events(v1::ListEventsRequest) -> v1::ListEventsResponse;
         TellBatch(v1::TellBatchRequest) -> v1::TellBatchResponse;
+        CancelClaim(v1::CancelClaimRequest) -> v1::CancelClaimResponse;
+        ChangeCells(v1::ChangeCellsRequest) -> v1::ChangeCellsResponse;
     }
 }

@@ -27,6 +27,22 @@ pub fn request_bytes(length: usize) -> Result<(), ValidationError> {
     Ok(())
 }
 
+impl ack_request::Item {
+    /// True if the acknowledgement names no message, but means all that wait. No seq exceeds `i64`.
+    #[must_use]
+    pub fn empties_mailbox(&self) -> bool {
+        self.up_to_seq >= i64::MAX as u64
+    }
+}
+
+/// Checks an optional `request_id`: 16 bytes, or none.
+pub fn request_id(id: &[u8]) -> Result<(), ValidationError> {
+    if id.is_empty() {
+        return Ok(());
+    }
+    check_length("request_id", id, limits::MESSAGE_ID_BYTES, limits::MESSAGE_ID_BYTES)
+}
+
 /// Checks the number of items and the size of an `Enqueue` request, but not its items.
 pub fn enqueue_request(request: &EnqueueRequest) -> Result<(), ValidationError> {
     items(request.items.len())?;
@@ -221,10 +237,7 @@ pub fn value_write(write: &ValueWrite) -> Result<(), ValidationError> {
     if write.data.len() > limits::VALUE_BYTES_MAX {
         return Err(ValidationError::ValueTooLarge { length: write.data.len() });
     }
-    if !write.request_id.is_empty() {
-        let length = limits::MESSAGE_ID_BYTES;
-        check_length("request_id", &write.request_id, length, length)?;
-    }
+    request_id(&write.request_id)?;
     let unknown = |field, value| ValidationError::UnknownValue { field, value };
     let operation =
         Operation::try_from(write.operation).map_err(|it| unknown("operation", it.0))?;

@@ -123,7 +123,9 @@ fn an_error_about_keys_or_devices_names_them() {
     let error = publish_keys(&request).unwrap_err();
     assert!(error.to_string().starts_with("published keys have "), "{error}");
     assert_eq!(error.status(), ItemStatus::TooLarge);
-    let error = remove_device(&RemoveDeviceRequest { device, device_list: None }).unwrap_err();
+    let error =
+        remove_device(&RemoveDeviceRequest { device, device_list: None, ..Default::default() })
+            .unwrap_err();
     assert!(error.to_string().starts_with("`device_list` is missing"), "{error}");
 }
 

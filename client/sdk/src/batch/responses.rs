@@ -14,6 +14,10 @@ pub(crate) trait BatchResponse {
 
     /// The result of an item that no node has answered.
     fn unavailable_result() -> Self::ItemResult;
+
+    /// For a response that follows a lost attempt. OVERLOADED would promise that an item has had no
+    /// effect, so such items become UNAVAILABLE.
+    fn doubt_refusals(&mut self) {}
 }
 
 macro_rules! batch_responses {
@@ -23,6 +27,14 @@ macro_rules! batch_responses {
 
             fn into_results(self) -> Vec<Self::ItemResult> {
                 self.results
+            }
+
+            fn doubt_refusals(&mut self) {
+                for result in &mut self.results {
+                    if result.status() == ItemStatus::Overloaded {
+                        result.set_status(ItemStatus::Unavailable);
+                    }
+                }
             }
 
             #[allow(clippy::needless_update, reason = "some results have only a status")]
@@ -36,6 +48,7 @@ macro_rules! batch_responses {
 batch_responses! {
     AckResponse(ack_response),
     EnqueueResponse(enqueue_response),
+    CancelClaimResponse(cancel_claim_response),
     ChangeAccessResponse(change_access_response),
     ChargeResponse(charge_response),
     CheckAccessResponse(check_access_response),

@@ -4,12 +4,13 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use switchboard_api::v1::{
-    self, Read, ack_request, ack_response, claim_request, claim_response, enqueue_request,
-    enqueue_response,
-    methods::{GatewayService, MailboxService, SessionService},
+    self, Read, ack_request, ack_response, cancel_claim_request, cancel_claim_response,
+    claim_request, claim_response, enqueue_request, enqueue_response,
+    methods::{ClaimService, GatewayService, MailboxService, SessionService},
     register_request::Kind,
     release_request, release_response,
 };
+use switchboard_transport::new_request_id;
 use tokio::time::Instant;
 
 use super::user_of;
@@ -32,6 +33,7 @@ impl ClientCore {
     fn start_queues(self: &Arc<Self>, node: &NodeClient) -> UnaryQueues {
         UnaryQueues {
             claims: self.start_queue(node, Self::send_queued_claims),
+            cancellations: self.start_queue(node, Self::cancel_claims),
             releases: self.start_queue(node, |core, (), items| core.release(items)),
             acks: self.start_queue(node, Self::ack),
             waiting_acks: self.start_queue(node, Self::ack),
@@ -77,11 +79,23 @@ impl ClientCore {
         self.call_by_node(rpc, WhenSlow, items, |item| user_of(item.device.as_ref()), request).await
     }
 
+    async fn cancel_claims(
+        self: Arc<Self>,
+        (gateway_id, incarnation): (u32, u64),
+        items: Vec<cancel_claim_request::Item>,
+    ) -> Result<Vec<cancel_claim_response::Result>, Error> {
+        let request = |items| v1::CancelClaimRequest { items, gateway_id, incarnation };
+        let rpc = ClaimService::Cancel;
+        self.call_by_node(rpc, WhenSlow, items, |item| user_of(item.device.as_ref()), request).await
+    }
+
     pub(crate) async fn release(
         self: Arc<Self>,
         items: Vec<release_request::Item>,
     ) -> Result<Vec<release_response::Result>, Error> {
-        let request = |items| v1::ReleaseRequest { items };
+        let ends_any_session = items.iter().any(|item| item.epoch == 0);
+        let request_id = if ends_any_session { new_request_id() } else { Bytes::new() };
+        let request = |items| v1::ReleaseRequest { items, request_id: request_id.clone() };
         let rpc = SessionService::Release;
         self.call_by_node(rpc, WhenSlow, items, |item| user_of(item.device.as_ref()), request).await
     }
@@ -92,7 +106,9 @@ impl ClientCore {
         items: Vec<ack_request::Item>,
     ) -> Result<Vec<ack_response::Result>, Error> {
         let wait_ms_max = u32::try_from(wait_max.as_millis()).unwrap_or(u32::MAX);
-        let request = |items| v1::AckRequest { items, wait_ms_max };
+        let empties_mailbox = items.iter().any(ack_request::Item::empties_mailbox);
+        let request_id = if empties_mailbox { new_request_id() } else { Bytes::new() };
+        let request = |items| v1::AckRequest { items, wait_ms_max, request_id: request_id.clone() };
         let rpc = MailboxService::Ack;
         self.call_by_node(rpc, WhenSlow, items, |item| user_of(item.device.as_ref()), request).await
     }

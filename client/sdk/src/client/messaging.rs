@@ -20,6 +20,7 @@ use switchboard_api::{
     },
     validate,
 };
+use switchboard_transport::new_request_id;
 use tokio::{sync::oneshot, time::timeout};
 
 use super::Client;
@@ -66,13 +67,21 @@ impl Client {
         &self,
         items: Vec<unregister_request::Item>,
     ) -> Result<Vec<unregister_response::Result>, Error> {
+        self.unregister_with_id(items, new_request_id()).await
+    }
+
+    pub(crate) async fn unregister_with_id(
+        &self,
+        items: Vec<unregister_request::Item>,
+        request_id: Bytes,
+    ) -> Result<Vec<unregister_response::Result>, Error> {
         self.core
             .call_by_node(
                 SessionService::Unregister,
                 WhenSlow,
                 items,
                 |item| user_of(item.device.as_ref()),
-                |items| v1::UnregisterRequest { items },
+                |items| v1::UnregisterRequest { items, request_id: request_id.clone() },
             )
             .await
     }
@@ -83,13 +92,14 @@ impl Client {
         &self,
         items: Vec<forget_push_token_request::Item>,
     ) -> Result<Vec<forget_push_token_response::Result>, Error> {
+        let request_id = new_request_id();
         self.core
             .call_by_node(
                 SessionService::ForgetPushToken,
                 WhenSlow,
                 items,
                 |item| user_of(item.device.as_ref()),
-                |items| v1::ForgetPushTokenRequest { items },
+                |items| v1::ForgetPushTokenRequest { items, request_id: request_id.clone() },
             )
             .await
     }
@@ -348,7 +358,11 @@ impl Client {
         device: DeviceRef,
         reason: impl Into<String>,
     ) -> Result<v1::PurgeResponse, Error> {
-        let request = v1::PurgeRequest { device: Some(device), reason: reason.into() };
+        let request = v1::PurgeRequest {
+            device: Some(device),
+            reason: reason.into(),
+            request_id: new_request_id(),
+        };
         self.core
             .call_shard_leader(MailboxService::Purge, IfNotExecuted, request, |request| {
                 user_of(request.device.as_ref())
@@ -375,26 +389,42 @@ impl Client {
         &self,
         devices: Vec<DeviceRef>,
     ) -> Result<Vec<revoke_response::Result>, Error> {
+        self.revoke_with_id(devices, new_request_id()).await
+    }
+
+    pub(crate) async fn revoke_with_id(
+        &self,
+        devices: Vec<DeviceRef>,
+        request_id: Bytes,
+    ) -> Result<Vec<revoke_response::Result>, Error> {
         self.core
             .call_by_node(
                 UserService::Revoke,
                 AfterFailure,
                 devices,
                 |device| user_of(Some(device)),
-                |devices| v1::RevokeRequest { devices },
+                |devices| v1::RevokeRequest { devices, request_id: request_id.clone() },
             )
             .await
     }
 
     /// Removes all stored data of users, and revokes their login tokens. See `UserService.Erase`.
     pub async fn erase(&self, users: Vec<Bytes>) -> Result<Vec<erase_response::Result>, Error> {
+        self.erase_with_id(users, new_request_id()).await
+    }
+
+    pub(crate) async fn erase_with_id(
+        &self,
+        users: Vec<Bytes>,
+        request_id: Bytes,
+    ) -> Result<Vec<erase_response::Result>, Error> {
         self.core
             .call_by_node(
                 UserService::Erase,
                 AfterFailure,
                 users,
                 |user| user,
-                |users| v1::EraseRequest { users },
+                |users| v1::EraseRequest { users, request_id: request_id.clone() },
             )
             .await
     }
@@ -405,6 +435,7 @@ impl Client {
         &self,
         request: v1::PublishKeysRequest,
     ) -> Result<v1::PublishKeysResponse, Error> {
+        let request = v1::PublishKeysRequest { request_id: or_new(request.request_id), ..request };
         self.core
             .call_shard_leader(KeyService::Publish, AfterFailure, request, |request| {
                 user_of(request.device.as_ref())
@@ -434,6 +465,7 @@ impl Client {
         &self,
         request: v1::RemoveDeviceRequest,
     ) -> Result<v1::RemoveDeviceResponse, Error> {
+        let request = v1::RemoveDeviceRequest { request_id: or_new(request.request_id), ..request };
         self.core
             .call_shard_leader(KeyService::Remove, AfterFailure, request, |request| {
                 user_of(request.device.as_ref())
@@ -449,13 +481,21 @@ impl Client {
         &self,
         items: Vec<change_access_request::Item>,
     ) -> Result<Vec<change_access_response::Result>, Error> {
+        self.change_access_with_id(items, new_request_id()).await
+    }
+
+    pub(crate) async fn change_access_with_id(
+        &self,
+        items: Vec<change_access_request::Item>,
+        request_id: Bytes,
+    ) -> Result<Vec<change_access_response::Result>, Error> {
         self.core
             .call_by_node(
                 AccessService::Change,
                 AfterFailure,
                 items,
                 |item| &item.user,
-                |items| v1::ChangeAccessRequest { items },
+                |items| v1::ChangeAccessRequest { items, request_id: request_id.clone() },
             )
             .await
     }
@@ -491,13 +531,14 @@ impl Client {
         &self,
         items: Vec<charge_request::Item>,
     ) -> Result<Vec<charge_response::Result>, Error> {
+        // Ordinary messages cause charges. A charge is never repeated, so it needs no mark.
         self.core
             .call_by_node(
                 AccessService::Charge,
                 IfNotExecuted,
                 items,
                 |item| &item.user,
-                |items| v1::ChargeRequest { items },
+                |items| v1::ChargeRequest { items, request_id: Bytes::new() },
             )
             .await
     }
@@ -507,7 +548,8 @@ impl Client {
         &self,
         report: v1::Report,
     ) -> Result<v1::SubmitReportResponse, Error> {
-        let request = v1::SubmitReportRequest { report: Some(report) };
+        let request =
+            v1::SubmitReportRequest { report: Some(report), request_id: new_request_id() };
         self.core
             .call_shard_leader(ReportService::Submit, WhenSlow, request, |request| {
                 request.report.as_ref().map_or(&[], |it| &it.reporter)
@@ -528,6 +570,7 @@ impl Client {
         &self,
         request: v1::RemoveReportRequest,
     ) -> Result<v1::RemoveReportResponse, Error> {
+        let request = v1::RemoveReportRequest { request_id: or_new(request.request_id), ..request };
         self.core
             .call_shard_leader(ReportService::Remove, WhenSlow, request, |request| {
                 &request.reporter
@@ -567,6 +610,11 @@ fn enqueue_on_stream(
     if let Err((error, done)) = node.enqueue_queue().push_then((), size, write, done) {
         done(BatchTicket::refused(error));
     }
+}
+
+/// The caller's `request_id`, or else a new one.
+fn or_new(request_id: Bytes) -> Bytes {
+    if request_id.is_empty() { new_request_id() } else { request_id }
 }
 
 fn check_size(items: &[enqueue_request::Item]) -> Result<(), Error> {

@@ -4,6 +4,7 @@ use switchboard_api::v1::{
     self,
     methods::{ApiKeyService, CellService, ClusterService, HistoryService, SplitService},
 };
+use switchboard_transport::new_request_number;
 
 use super::Client;
 use crate::{
@@ -43,7 +44,8 @@ impl Client {
     /// Transfers the leadership of a shard to the replica on `to_node_id`, and waits until it
     /// leads.
     pub async fn transfer_leader(&self, shard: u32, to_node_id: u64) -> Result<(), Error> {
-        let request = v1::TransferLeaderRequest { shard, to_node_id };
+        let request =
+            v1::TransferLeaderRequest { shard, to_node_id, request_id: new_request_number() };
         self.core
             .call_any_node(ClusterService::TransferLeader, AfterFailure, request)
             .await
@@ -75,7 +77,12 @@ impl Client {
         zone: &str,
         lost_disk: bool,
     ) -> Result<u64, Error> {
-        let request = v1::AddNodeRequest { node: Some(node), zone: zone.to_owned(), lost_disk };
+        let request = v1::AddNodeRequest {
+            node: Some(node),
+            zone: zone.to_owned(),
+            lost_disk,
+            request_id: new_request_number(),
+        };
         Ok(self
             .core
             .call_any_node(ClusterService::AddNode, AfterFailure, request)
@@ -85,7 +92,7 @@ impl Client {
 
     /// Permanently removes a node that holds no replicas. Returns the new placement version.
     pub async fn remove_node(&self, node_id: u64) -> Result<u64, Error> {
-        let request = v1::RemoveNodeRequest { node_id };
+        let request = v1::RemoveNodeRequest { node_id, request_id: new_request_number() };
         // If the removed node forwards the call, it can lose its connection before the answer comes.
         Ok(self
             .core
@@ -97,11 +104,12 @@ impl Client {
     /// Marks a node to be drained of its replicas, or removes this mark if `undo` is set. Returns
     /// the new placement version.
     pub async fn drain_node(&self, node_id: u64, undo: bool) -> Result<u64, Error> {
-        self.drain_node_with(v1::DrainNodeRequest { node_id, undo, force: false }).await
+        self.drain_node_with(v1::DrainNodeRequest { node_id, undo, ..Default::default() }).await
     }
 
     /// Like [`Self::drain_node`], with all options.
     pub async fn drain_node_with(&self, request: v1::DrainNodeRequest) -> Result<u64, Error> {
+        let request = v1::DrainNodeRequest { request_id: or_new(request.request_id), ..request };
         Ok(self
             .core
             .call_any_node(ClusterService::DrainNode, AfterFailure, request)
@@ -143,7 +151,11 @@ impl Client {
     /// Ends a rebalance. The moves that have begun continue.
     pub async fn end_rebalance(&self) -> Result<(), Error> {
         // A release before 0.6.0 would abort the move of the named shard.
-        let request = v1::AbortMoveRequest { shard: u32::MAX, ends_only_rebalance: true };
+        let request = v1::AbortMoveRequest {
+            shard: u32::MAX,
+            ends_only_rebalance: true,
+            request_id: new_request_number(),
+        };
         self.core.call_any_node(ClusterService::AbortMove, AfterFailure, request).await.map(drop)
     }
 
@@ -163,7 +175,15 @@ impl Client {
         &self,
         change: v1::change_cells_request::Change,
     ) -> Result<v1::ChangeCellsResponse, Error> {
-        let request = v1::ChangeCellsRequest { change: Some(change) };
+        self.change_cells_with(v1::ChangeCellsRequest { change: Some(change), request_id: 0 }).await
+    }
+
+    /// Like [`Self::change_cells`], for a caller who repeats the call with its own `request_id`.
+    pub async fn change_cells_with(
+        &self,
+        request: v1::ChangeCellsRequest,
+    ) -> Result<v1::ChangeCellsResponse, Error> {
+        let request = v1::ChangeCellsRequest { request_id: or_new(request.request_id), ..request };
         self.core.call_any_node(CellService::Change, AfterFailure, request).await
     }
 
@@ -178,12 +198,13 @@ impl Client {
         &self,
         request: v1::BeginSplitRequest,
     ) -> Result<v1::SplitProgress, Error> {
+        let request = v1::BeginSplitRequest { request_id: or_new(request.request_id), ..request };
         self.core.call_any_node(SplitService::Begin, AfterFailure, request).await
     }
 
     /// Ends a split with the number of shards that the cluster has now.
     pub async fn abort_split(&self) -> Result<v1::SplitProgress, Error> {
-        let request = v1::AbortSplitRequest {};
+        let request = v1::AbortSplitRequest { request_id: new_request_number() };
         self.core.call_any_node(SplitService::Abort, AfterFailure, request).await
     }
 
@@ -218,4 +239,9 @@ impl Client {
         let request = v1::RevokeApiKeyRequest { id: id.to_owned() };
         self.core.call_any_node(ApiKeyService::Revoke, IfNotExecuted, request).await.map(drop)
     }
+}
+
+/// The caller's `request_id`, or else a new one.
+fn or_new(request_id: u64) -> u64 {
+    if request_id == 0 { new_request_number() } else { request_id }
 }

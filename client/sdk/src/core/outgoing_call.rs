@@ -84,7 +84,10 @@ impl OutgoingCall {
         hold_max: Duration,
         waited: Option<Duration>,
     ) -> PendingAttempt {
-        if let Some(response) = node.call_in_process(&self.request) {
+        // Only gRPC tells the node that an attempt is a repeat.
+        if waited.is_none()
+            && let Some(response) = node.call_in_process(&self.request)
+        {
             return Box::pin(async move { response.await.map(AnyResponse) });
         }
         let mut request = held_for(self.request.clone(), hold_max);

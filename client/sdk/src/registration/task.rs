@@ -12,7 +12,7 @@ use switchboard_api::{
         methods::GatewayService,
     },
 };
-use switchboard_transport::{Backoff, was_never_sent};
+use switchboard_transport::{Backoff, new_request_id, was_never_sent};
 use tokio::{
     sync::{mpsc, watch},
     time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout},
@@ -90,8 +90,8 @@ impl RegistrationTask {
         });
     }
 
-    /// Registers, and retries until it succeeds. Each attempt may start a new incarnation at the
-    /// store, which ends the previous incarnation. Only the last incarnation is used.
+    /// Registers, and retries until it succeeds. Before store format 10, each attempt may start a new
+    /// incarnation, which ends the previous one.
     ///
     /// Sets `has_unanswered` if an attempt may still take effect later.
     async fn register(
@@ -99,7 +99,8 @@ impl RegistrationTask {
         name: String,
         has_unanswered: &mut bool,
     ) -> (RegisterResponse, LeaseClock) {
-        let request = RegisterRequest { name, ..self.request.clone() };
+        let request =
+            RegisterRequest { name, request_id: new_request_id(), ..self.request.clone() };
         let began = Instant::now();
         let mut backoff = self.core.backoff();
         let mut attempt = 0;

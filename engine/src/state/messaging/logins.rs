@@ -172,7 +172,11 @@ impl ShardLogins<'_> {
 
     /// Returns the sessions claimed before a position, for one device or for all of a user's
     /// devices.
-    fn sessions_claimed_before(&self, device: &DeviceId, position: u64) -> SmallVec<[Session; 1]> {
+    pub(in crate::state) fn sessions_claimed_before(
+        &self,
+        device: &DeviceId,
+        position: u64,
+    ) -> SmallVec<[Session; 1]> {
         let mut sessions = self.sessions().locate(&device.user).sessions;
         sessions.retain(|session| {
             let is_addressed = [ALL_DEVICES, session.device.device].contains(&device.device);

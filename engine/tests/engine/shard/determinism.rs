@@ -5,9 +5,9 @@
 use bytes::Bytes;
 use switchboard_engine::fs::sim::Random;
 use switchboard_engine::{
-    Ack, Claim, ClaimWithToken, Command, DeviceId, EndIncarnation, Enqueue, Erase, GatewayKind,
-    Init, InitCluster, META_GROUP, MessageKind, Purge, RaiseFormat, RegisterGateway, Release,
-    Revoke, Rules, SetNode, ShardOptions, Sweep, Unregister,
+    Ack, CancelClaim, Claim, ClaimWithToken, Command, DeviceId, EndIncarnation, Enqueue, Erase,
+    GatewayKind, Init, InitCluster, META_GROUP, MarkId, MessageKind, Purge, RaiseFormat,
+    RegisterGateway, Release, Revoke, Rules, SetNode, ShardOptions, Sweep, Unregister,
 };
 
 use super::support::{LogDriver, START_MS, TestReplica, id};
@@ -40,6 +40,31 @@ fn checkpoints_and_restarts_do_not_change_lists_budgets_and_shares() {
         let [often, seldom] = [seed, seed + 100].map(|it| TestReplica::new(it, <_>::default()));
         run_with_seed(seed, (often, seldom), super::access::any_access_command);
     }
+}
+
+#[test]
+fn checkpoints_and_restarts_do_not_change_marks() {
+    for seed in crate::sample_cases(1..=4) {
+        let [often, seldom] = [seed, seed + 100].map(|it| TestReplica::new(it, <_>::default()));
+        run_with_seed(seed, (often, seldom), any_attempt);
+    }
+}
+
+/// Has few ids, so that attempts meet the marks of others.
+fn any_attempt(random: &mut Random) -> Command {
+    let device = DeviceId::new("bob", 1);
+    let connection_id = 1 + random.below(8);
+    let command = match random.below(5) {
+        0 => return Command::CancelClaim(CancelClaim::new(device, 1, 1, connection_id)),
+        1 => super::support::claim(&device, connection_id),
+        _ => any_command(random),
+    };
+    let id = match command.claim().and_then(MarkId::of_claim) {
+        Some(id) => id,
+        None => MarkId::of_call(&[random.below(2) as u8], &command, 0),
+    };
+    let marked = command.clone().with_mark(id);
+    if marked.check().is_ok() && !random.one_in(3) { marked } else { command }
 }
 
 fn run_with_seed(seed: u64, pair: (TestReplica, TestReplica), command: fn(&mut Random) -> Command) {

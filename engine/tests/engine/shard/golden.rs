@@ -5,12 +5,14 @@ use std::path::Path;
 
 use bytes::Bytes;
 use switchboard_engine::{
-    ClaimKey, Command, EntryBuilder, EntryReader, Erase, FORMAT_INTENT, FORMAT_NEWEST, GatewayKind,
-    HandOverCommand, InitCluster, META_GROUP, MessageKind, PlacementIntent, PublishKeys,
-    RaiseFormat, RegisterGateway, RequireFormat, Revoke, Rules, SetDeviceList, SetNode, Shard,
-    ShardOptions, ShardRange, SplitCommand, fs::write_atomic, limits::REVOCATION_LIFE_MS,
+    ClaimKey, Command, CommandStatus, EntryBuilder, EntryReader, Erase, FORMAT_INTENT,
+    FORMAT_NEWEST, GatewayKind, HandOverCommand, InitCluster, META_GROUP, MarkId, MessageKind,
+    PlacementIntent, PublishKeys, RaiseFormat, RegisterGateway, RequireFormat, Revoke, Rules,
+    SetDeviceList, SetNode, Shard, ShardOptions, ShardRange, SplitCommand, fs::write_atomic,
+    limits::REVOCATION_LIFE_MS,
 };
 
+use super::marks::{cancel_bob, marked};
 use super::support::{
     GROUP, LogDriver, START_MS, TestReplica, claim, claim_with_token, device, enqueue,
 };
@@ -19,6 +21,8 @@ const CHECKPOINT: &str = include_str!("golden/checkpoint-v1.hex");
 const EXPORT: &str = include_str!("golden/export-v1.hex");
 const EXPORT_2: &str = include_str!("golden/export-v2.hex");
 const EXPORT_9: &str = include_str!("golden/export-v9.hex");
+const ENTRY_MARKS: &str = include_str!("golden/entry-marks-v10.hex");
+const EXPORT_MARKS: &str = include_str!("golden/export-marks-v10.hex");
 const EXPORT_KEYS: &str = include_str!("golden/export-keys-v3.hex");
 const EXPORT_ACCESS: &str = include_str!("golden/export-access-v5.hex");
 const ENTRY_FIELDS: &str = include_str!("golden/entry-fields-v6.hex");
@@ -154,6 +158,30 @@ fn the_bytes_of_lasting_revocations_and_of_a_message_for_one_device_are_stable()
     assert_golden("export-v9.hex", &export, EXPORT_9);
     let other = TestReplica::new(2, ShardOptions::default());
     other.shard.import(&mut &from_hex(EXPORT_9)[..]).expect("import");
+    assert_eq!(other.shard.state_hash(), replica.shard.state_hash());
+}
+
+#[test]
+fn the_bytes_and_the_ids_of_marks_are_stable() {
+    let erase = Command::Erase(Erase { user: "ann".into() });
+    let commands = [
+        Command::RaiseFormat(RaiseFormat { to: 10 }),
+        marked(claim(&device("bob", 1), 5)),
+        cancel_bob(6),
+        erase.clone().answered_with(MarkId::of_call(&[8; 16], &erase, 1), CommandStatus::Fenced),
+        marked(Command::Revoke(Revoke { device: device("bob", 2) })),
+    ];
+    let mut builder = EntryBuilder::new(START_MS);
+    commands.iter().for_each(|command| builder.push(command).expect("room"));
+    assert_golden("entry-marks-v10.hex", &builder.finish(), ENTRY_MARKS);
+
+    let replica = TestReplica::new(1, ShardOptions::default());
+    LogDriver::initialize(&[&replica], Rules::default()).propose(&[&replica], &commands);
+    let mut export = Vec::new();
+    replica.shard.export(&mut export).expect("export");
+    assert_golden("export-marks-v10.hex", &export, EXPORT_MARKS);
+    let other = TestReplica::new(2, ShardOptions::default());
+    other.shard.import(&mut &from_hex(EXPORT_MARKS)[..]).expect("import");
     assert_eq!(other.shard.state_hash(), replica.shard.state_hash());
 }
 

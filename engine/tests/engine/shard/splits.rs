@@ -175,7 +175,11 @@ fn the_bytes_of_a_piece_of_a_trim_are_stable() {
     assert_eq!(entry.finish()[head_bytes..], [4, 6, 9, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
 }
 
-fn copy_for(successor: u32, source: &TestReplica, generation: Option<u8>) -> Option<TestReplica> {
+pub(super) fn copy_for(
+    successor: u32,
+    source: &TestReplica,
+    generation: Option<u8>,
+) -> Option<TestReplica> {
     let copy = TestReplica::of_group(2, successor);
     let mut export = Vec::new();
     source.shard.export(&mut export).unwrap();

@@ -281,6 +281,7 @@ impl Server {
                 signed,
                 previous_version,
             }),
+            ..Default::default()
         };
         self.answer_key_request(device, Request::Remove(request)).map(drop)
     }
@@ -304,7 +305,7 @@ impl Server {
                     status: status.transpose()?.unwrap_or_default().into(),
                 })
             }
-            Request::Remove(v1::RemoveDeviceRequest { device, device_list }) => {
+            Request::Remove(v1::RemoveDeviceRequest { device, device_list, .. }) => {
                 let number = device.unwrap_or_default().device;
                 let list = device_list.unwrap_or_default();
                 let status = self.replace_list(&from.user, list, ListRequest::Remove(number))?;

@@ -77,7 +77,9 @@ pub(crate) fn status(reply: &Reply) -> CommandStatus {
         Reply::Acked(reply) => reply.status,
         Reply::Purged(reply) => reply.status,
         Reply::Registered(reply) => reply.status,
-        Reply::NotAllowed | Reply::Value(_) => panic!("this reply has no status"),
+        Reply::NotAllowed | Reply::Value(_) | Reply::Repeat(_) => {
+            panic!("this reply has no status")
+        }
     }
 }
 

@@ -10,6 +10,7 @@ use switchboard_engine::{
 use switchboard_node::{Forwarder, Replicas, Scope, hash_key, hex};
 use tonic::Status;
 
+use super::call_marks::find_mark_id;
 use crate::errors;
 
 /// Creates, lists and revokes API keys.
@@ -45,7 +46,10 @@ impl ApiKeys {
         &self,
         request: v1::CreateApiKeyRequest,
     ) -> Result<v1::CreateApiKeyResponse, Status> {
-        let v1::CreateApiKeyRequest { name, scopes, sha256 } = request;
+        let v1::CreateApiKeyRequest { name, scopes, sha256, request_id } = request;
+        // The hash is left out, because the store makes a new key for each attempt.
+        let call = v1::CreateApiKeyRequest { name: name.clone(), request_id, ..Default::default() };
+        let mark_id = find_mark_id(&self.replicas, request_id, &call);
         let scopes = parse_scopes(&scopes)?;
         let sha256 = <[u8; 32]>::try_from(sha256.as_ref())
             .map_err(|_| errors::invalid_key_hash_length(sha256.len()))?;
@@ -53,9 +57,16 @@ impl ApiKeys {
         if self.replicas.read_meta(|meta| meta.api_keys().count()) >= API_KEYS_MAX {
             return Err(errors::too_many_api_keys(API_KEYS_MAX));
         }
-        self.replicas.change_meta(Command::AddApiKey(AddApiKey { sha256, scopes, name })).await?;
+        let mut command = Command::AddApiKey(AddApiKey { sha256, scopes, name });
+        if let Some(id) = mark_id {
+            command = command.with_mark(id);
+        }
+        self.replicas.change_meta(command).await?;
         let id = ApiKeyInfo::id_of(&sha256);
         let key = self.replicas.read_meta(|meta| meta.api_key(&id).map(describe_key));
+        if key.is_none() && mark_id.is_some() {
+            return Err(errors::api_key_created_before());
+        }
         Ok(v1::CreateApiKeyResponse { key, secret: String::new() })
     }
 

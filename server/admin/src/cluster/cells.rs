@@ -8,11 +8,15 @@ use switchboard_api::v1::{
     change_cells_request::{Change, Settings},
 };
 use switchboard_engine::{CellId, CellMap, CellPhase, ShardRange};
-use switchboard_node::{Replicas, list_shards_of};
+use switchboard_node::{Forwarder, Replicas, list_shards_of};
 use switchboard_raft::{CellChange, CellReport};
+use tokio::sync::Mutex;
 use tonic::Status;
 
-use super::read_points::ReadPoints;
+use super::{
+    call_marks::{find_mark_id, run_once},
+    read_points::ReadPoints,
+};
 use crate::errors;
 
 const URL_SCHEMES: [&str; 5] = ["wss://", "tls://", "quic://", "ws://", "tcp://"];
@@ -20,21 +24,54 @@ const URL_SCHEMES: [&str; 5] = ["wss://", "tls://", "quic://", "ws://", "tcp://"
 /// Changes and lists the cells.
 pub(crate) struct CellCommands {
     replicas: Arc<Replicas>,
+    forwarder: Arc<Forwarder>,
     read_points: Arc<ReadPoints>,
+    /// Held from the check of a call's mark until that mark is left.
+    marked_call: Mutex<()>,
 }
 
 impl CellCommands {
-    pub(crate) fn new(replicas: &Arc<Replicas>, read_points: &Arc<ReadPoints>) -> Arc<Self> {
-        Arc::new(Self { replicas: replicas.clone(), read_points: read_points.clone() })
+    pub(crate) fn new(
+        replicas: &Arc<Replicas>,
+        forwarder: &Arc<Forwarder>,
+        read_points: &Arc<ReadPoints>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            replicas: replicas.clone(),
+            forwarder: forwarder.clone(),
+            read_points: read_points.clone(),
+            marked_call: Mutex::default(),
+        })
     }
 
+    /// Answers `CellService.Change`.
     pub(crate) async fn change_cells(
         &self,
         request: v1::ChangeCellsRequest,
-    ) -> Result<Vec<u32>, Status> {
-        let invalid =
-            || errors::placement_refused("INVALID", "the request has no change".to_owned());
-        let change = match request.change.ok_or_else(invalid)? {
+    ) -> Result<v1::ChangeCellsResponse, Status> {
+        if find_mark_id(&self.replicas, request.request_id, &request).is_none() {
+            return self.carry_out(request).await;
+        }
+        self.forwarder.ask_meta_leader(request, |it| self.change_cells_once(it)).await
+    }
+
+    /// Called on the leader of the meta group.
+    pub(crate) async fn change_cells_once(
+        &self,
+        request: v1::ChangeCellsRequest,
+    ) -> Result<v1::ChangeCellsResponse, Status> {
+        let _only_call = self.marked_call.lock().await;
+        self.replicas.confirm_meta_leadership().await?;
+        let mark_id = find_mark_id(&self.replicas, request.request_id, &request);
+        let response = run_once(self.replicas.meta(), mark_id, self.carry_out(request)).await?;
+        Ok(response.unwrap_or_default())
+    }
+
+    async fn carry_out(
+        &self,
+        request: v1::ChangeCellsRequest,
+    ) -> Result<v1::ChangeCellsResponse, Status> {
+        let change = match request.change.ok_or_else(errors::no_change)? {
             Change::Init(it) => CellChange::Init { device_urls: check_urls(&it)?, name: it.name },
             Change::Set(it) => CellChange::Set { device_urls: check_urls(&it)?, name: it.name },
             Change::Add(add) => {
@@ -54,7 +91,8 @@ impl CellCommands {
         };
         self.replicas.check_initialized()?;
         self.read_points.catch_up_with_leader(self.replicas.meta()).await?;
-        self.replicas.raft().change_cells(change).await.map_err(errors::from_cell_error)
+        let changed = self.replicas.raft().change_cells(change).await;
+        Ok(v1::ChangeCellsResponse { lost_shards: changed.map_err(errors::from_cell_error)? })
     }
 
     /// Lists the cells and their shards. Where cells disagree on an owner, the newest version wins.

@@ -25,7 +25,7 @@ pub(crate) fn drain_node(request: &v1::DrainNodeRequest) -> NewEvent {
 }
 
 pub(crate) fn transfer_leader(request: &v1::TransferLeaderRequest) -> NewEvent {
-    let v1::TransferLeaderRequest { shard, to_node_id } = request;
+    let v1::TransferLeaderRequest { shard, to_node_id, .. } = request;
     EventKind::Election.event(format!("give the lead of shard {shard} to node {to_node_id}"))
 }
 

@@ -9,12 +9,19 @@ use switchboard_controller::{
     ControllerHost, MoveStepReport, MoveStepRequest, NodeFault, NodeReport, ReplacementForecast,
     ResourceBytes, take_move_step,
 };
-use switchboard_engine::{FormatFeature, MoveStep, ReplicaMove};
-use switchboard_node::{ClusterHistory, EventKind, Forwarder, Leaders, Replicas, StoreNode};
+use switchboard_engine::{CommandStatus, FormatFeature, MoveStep, ReplicaMove};
+use switchboard_node::{
+    ClusterHistory, EventKind, Forwarder, Leaders, PeerNodes, Replicas, StoreNode,
+};
 use switchboard_raft::NodeId;
 use tonic::Status;
 
-use crate::{errors, inspection::status::NodeStatuses, view::summary::find_sickness};
+use crate::{
+    cluster::call_marks::{find_mark_id, leave_mark},
+    errors,
+    inspection::status::NodeStatuses,
+    view::summary::find_sickness,
+};
 
 pub(crate) struct ServerHost {
     leaders: Arc<Leaders>,
@@ -123,11 +130,12 @@ fn node_report(status: &v1::StatusResponse) -> NodeReport {
 /// Changes the voters and the leader of a shard that this node leads.
 pub struct MoveSteps {
     replicas: Arc<Replicas>,
+    peers: Arc<PeerNodes>,
 }
 
 impl MoveSteps {
-    pub(crate) fn new(replicas: &Arc<Replicas>) -> Arc<Self> {
-        Arc::new(Self { replicas: replicas.clone() })
+    pub(crate) fn new(replicas: &Arc<Replicas>, peers: &Arc<PeerNodes>) -> Arc<Self> {
+        Arc::new(Self { replicas: replicas.clone(), peers: peers.clone() })
     }
 
     /// Takes the next step of a move. If `request.allowed` does not cover that step yet, reports
@@ -150,11 +158,21 @@ impl MoveSteps {
     ) -> Result<v1::TransferLeaderResponse, Status> {
         let group = self.replicas.shard_replica(request.shard);
         let group = group.ok_or_else(|| errors::unknown_shard(request.shard))?;
+        let mark_id = find_mark_id(&self.replicas, request.request_id, &request);
+        if mark_id.is_some_and(|id| group.shard().marked_status(id).is_some()) {
+            return Ok(v1::TransferLeaderResponse {});
+        }
         if self.replicas.raft().is_too_sick_to_lead(request.to_node_id, group.id()) {
             return Err(errors::too_sick_to_lead(request.to_node_id));
         }
         let transferred = group.transfer_leader(request.to_node_id).await;
         transferred.map_err(|error| errors::from_transfer_error(&error))?;
+        let Some(mark_id) = mark_id else { return Ok(v1::TransferLeaderResponse {}) };
+        // Only the new leader can leave the mark.
+        if request.to_node_id != self.replicas.node_id() {
+            return self.peers.forward(request.to_node_id, request).await;
+        }
+        leave_mark(&group, mark_id, CommandStatus::Ok).await?;
         Ok(v1::TransferLeaderResponse {})
     }
 }

@@ -191,8 +191,12 @@ impl Placement {
     }
 
     async fn begin_default_split(&self, is_refused: bool) -> Result<(), Status> {
-        let request =
-            v1::BeginSplitRequest { to: SHARDS_DEFAULT, dry_run: is_refused, force: false };
+        let request = v1::BeginSplitRequest {
+            to: SHARDS_DEFAULT,
+            dry_run: is_refused,
+            force: false,
+            ..Default::default()
+        };
         self.request_split_change(Change::BeginSplit(request)).await?;
         if is_refused {
             return Err(errors::needs_split());

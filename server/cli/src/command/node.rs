@@ -261,7 +261,12 @@ impl NodeDrainArgs {
         let started = Instant::now();
         let client = self.store.connect_to_majority().await?;
         let replicas = count_replicas(self.id, &client.shard_map().await?.placement);
-        let request = DrainNodeRequest { node_id: self.id, undo: self.undo, force: self.force };
+        let request = DrainNodeRequest {
+            node_id: self.id,
+            undo: self.undo,
+            force: self.force,
+            ..Default::default()
+        };
         let placement_version = client.drain_node_with(request).await?;
         let mut state = if self.undo { "active" } else { "draining" };
         let mut moved = None;

@@ -148,6 +148,7 @@ async fn ask_store(
         Request::Publish(mut request) => {
             request.device = Some(device);
             request.forbids_reset = !may_reset;
+            request.request_id.clear();
             Response::Publish(client.publish_keys(request).await?)
         }
         Request::Claim(mut request) => {
@@ -169,6 +170,7 @@ async fn ask_store(
         Request::Remove(mut request) => {
             let removed = request.device.unwrap_or_default().device;
             request.device = Some(DeviceRef { device: removed, ..device });
+            request.request_id.clear();
             Response::Remove(client.remove_device(request).await?)
         }
         Request::ChangeAccess(mut item) => {

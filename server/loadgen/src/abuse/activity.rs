@@ -125,6 +125,7 @@ impl AbuseActivity {
                     device: 100 + (number % 60_000) as u32,
                 }),
                 device_list: Some(build_device_list(number)),
+                ..Default::default()
             })),
             Self::ListChanges => {
                 let block = |user| v1::AccessEntry { user, blocked: Some(true), ..<_>::default() };

@@ -2,6 +2,9 @@
 //!
 //! The leader reads a device's keys, mailbox and budgets for the answer after the commit. If
 //! `apply` read them, the followers would do that work too.
+//!
+//! A repeated claim has other attempts that may still arrive. So it is answered only after it has
+//! left a mark in the log, which keeps them from running.
 
 mod removals;
 
@@ -17,8 +20,8 @@ use switchboard_api::{
     validate,
 };
 use switchboard_engine::{
-    Claim, ClaimReply, ClaimWithToken, Command, CommandStatus, DeviceId, FormatFeature, MetaState,
-    Position, Reply, SessionRecord, Shard,
+    CancelClaim, Claim, ClaimReply, ClaimWithToken, Command, CommandStatus, DeviceId,
+    FormatFeature, MarkId, MetaState, Position, Reply, SessionRecord, Shard,
     limits::{DATED_GENERATION_MIN, SHORT_PUSH_TOKEN_BYTES_MAX},
 };
 use switchboard_node::{BatchProposal, ProposalFailure, Replicas};
@@ -48,6 +51,8 @@ struct ClaimInFlight {
     token_issued_at_ms: u64,
     /// For how long the client has waited; 0 unless it has repeated or delayed the claim.
     waited_ms: u32,
+    /// `Some` if the claim has to leave a mark.
+    mark: Option<MarkId>,
     /// Why the push token is not stored; empty if it is.
     push_token_error: String,
     fingerprints: ClaimFingerprints,
@@ -59,8 +64,10 @@ enum ClaimStage {
     Unanswered,
     /// The claim needs a log entry.
     Admitted,
+    /// The claim is overtaken, and a log entry has to keep its other attempts from running.
+    Cancelling,
     Refused(ItemStatus),
-    /// The device has logged in again since the claim was made.
+    /// The device has logged in again since the claim was made, or the claim's session has ended.
     Overtaken,
     Applied(ClaimReply),
 }
@@ -137,6 +144,7 @@ impl Sessions {
             },
             token_issued_at_ms: item.token_issued_at_ms,
             waited_ms: item.waited_ms,
+            mark: None,
             push_token_error,
             fingerprints: ClaimFingerprints::default(),
             stage,
@@ -195,8 +203,9 @@ impl Sessions {
         recent
     }
 
-    /// Admits the claims that are neither repeats nor overtaken.
+    /// Admits the claims that are neither answered already nor overtaken.
     fn decide(&self, claims: &mut [ClaimInFlight], led: &[ShardItems], waited: Duration) {
+        let has_marks = self.replicas.supports(FormatFeature::CallMarks);
         let mut recent = self.lock_recent_claims();
         for item in claims.iter_mut() {
             item.fingerprints = recent.identify(&item.claim);
@@ -208,44 +217,52 @@ impl Sessions {
             let now_ms = shard.replica.date_now_ms();
             for position in &shard.positions {
                 let item = &mut claims[*position];
+                let waited = waited + Duration::from_millis(item.waited_ms.into());
+                if has_marks && !waited.is_zero() {
+                    item.mark = MarkId::of_claim(&item.claim);
+                }
                 let session = sessions[*position];
-                if let Some(reply) = answer_repeat(shard.replica.shard(), &item.claim, session) {
-                    item.stage = ClaimStage::Applied(reply);
+                if let Some(stage) = item.recognize_repeat(shard.replica.shard(), session) {
+                    item.stage = stage;
                     continue;
                 }
-                let waited = waited + Duration::from_millis(item.waited_ms.into());
                 let called_at_ms = now_ms.saturating_sub(waited.as_millis() as u64);
                 let decision =
                     recent.decide(item.fingerprints, session, called_at_ms, !waited.is_zero());
                 item.stage = match decision {
                     ClaimDecision::Propose => ClaimStage::Admitted,
                     ClaimDecision::Pending => ClaimStage::Unanswered,
+                    ClaimDecision::Overtaken if item.mark.is_some() => ClaimStage::Cancelling,
                     ClaimDecision::Overtaken => ClaimStage::Overtaken,
                 };
             }
         }
     }
 
-    /// Proposes the admitted claims, and records their outcomes.
+    /// Proposes the claims that need a log entry, and records their outcomes.
     async fn propose(&self, claims: &mut [ClaimInFlight]) -> Result<(), Status> {
         let can_check_revocations = self.replicas.supports(FormatFeature::Revocations);
-        let mut admitted = Vec::with_capacity(claims.len());
-        admitted.extend(claims.iter_mut().filter(|it| matches!(it.stage, ClaimStage::Admitted)));
-        let commands = admitted.iter().map(|item| Ok(item.to_command(can_check_revocations)));
+        let mut proposed = Vec::with_capacity(claims.len());
+        proposed.extend(claims.iter_mut().filter(|item| item.stage.needs_entry()));
+        let commands = proposed.iter().map(|item| Ok(item.to_command(can_check_revocations)));
         let proposal = BatchProposal::<ProposalFailure>::propose(&self.replicas, commands);
         let replies = proposal.replies().await.into_call_replies();
 
+        let has_marks = self.replicas.supports(FormatFeature::CallMarks);
         let mut recent = self.lock_recent_claims();
         if replies.is_err() {
-            for item in &admitted {
+            for item in &proposed {
                 recent.finish(item.fingerprints, None);
             }
         }
-        for (item, reply) in admitted.into_iter().zip(replies?) {
-            item.stage = match reply {
+        for (item, reply) in proposed.into_iter().zip(replies?) {
+            item.stage = match reply.map(Reply::for_caller) {
                 Ok(Reply::Claimed(reply)) => {
                     recent.finish(item.fingerprints, Some(&reply));
-                    ClaimStage::Applied(reply)
+                    ClaimStage::of_reply(reply)
+                }
+                Ok(Reply::Released(cancelled)) if cancelled.status == CommandStatus::Ok => {
+                    ClaimStage::Overtaken
                 }
                 Err(ProposalFailure::OutcomeUnknown) => ClaimStage::Unanswered,
                 refused => {
@@ -254,8 +271,8 @@ impl Sessions {
                 }
             };
         }
-        for item in claims {
-            if item.waited_ms > 0 && item.has_session() {
+        if !has_marks {
+            for item in claims.iter().filter(|item| item.waited_ms > 0 && item.has_session()) {
                 recent.expect_lost_attempt(item.fingerprints);
             }
         }
@@ -287,13 +304,39 @@ impl Sessions {
 }
 
 impl ClaimInFlight {
+    /// The next stage of a claim that has had its effect or its answer. `None` for a new claim.
+    fn recognize_repeat(
+        &self,
+        shard: &Shard,
+        session: Option<SessionRecord>,
+    ) -> Option<ClaimStage> {
+        if let Some(reply) = shard.answer_marked_claim(&self.claim) {
+            return Some(ClaimStage::of_reply(reply));
+        }
+        let connection_id = self.claim.connection_id;
+        if connection_id == 0 || connection_id != session?.connection_id {
+            return None;
+        }
+        let reply = shard.answer_repeated_claim(&self.claim)?;
+        Some(if self.mark.is_some() { ClaimStage::Admitted } else { ClaimStage::Applied(reply) })
+    }
+
     fn to_command(&self, can_check_revocations: bool) -> Command {
         let claim = self.claim.clone();
+        if matches!(self.stage, ClaimStage::Cancelling) {
+            let Claim { device, gateway_id, incarnation, connection_id, .. } = claim;
+            let cancel = CancelClaim::new(device, gateway_id, incarnation, connection_id);
+            return Command::CancelClaim(cancel);
+        }
         let token_issued_at_ms = self.token_issued_at_ms;
-        if token_issued_at_ms > 0 && can_check_revocations {
+        let command = if token_issued_at_ms > 0 && can_check_revocations {
             Command::ClaimWithToken(ClaimWithToken { claim, token_issued_at_ms })
         } else {
             Command::Claim(claim)
+        };
+        match self.mark {
+            Some(id) => command.with_mark(id),
+            None => command,
         }
     }
 
@@ -303,11 +346,23 @@ impl ClaimInFlight {
 }
 
 impl ClaimStage {
+    fn of_reply(reply: ClaimReply) -> Self {
+        if reply.status == CommandStatus::Duplicate {
+            Self::Overtaken
+        } else {
+            Self::Applied(reply)
+        }
+    }
+
+    fn needs_entry(&self) -> bool {
+        matches!(self, Self::Admitted | Self::Cancelling)
+    }
+
     fn into_result(self, meta: &MetaState) -> claim_response::Result {
         let mut result = claim_response::Result::default();
         result.set_status(ItemStatus::Unavailable);
         match self {
-            Self::Unanswered | Self::Admitted => {}
+            Self::Unanswered | Self::Admitted | Self::Cancelling => {}
             Self::Refused(status) => result.set_status(status),
             Self::Overtaken => result.is_overtaken = true,
             Self::Applied(reply) => {
@@ -347,18 +402,6 @@ fn read_sessions(claims: &[ClaimInFlight], led: &[ShardItems]) -> Vec<Option<Ses
         });
     }
     sessions
-}
-
-/// The reply to a claim whose connection has the device's session already.
-fn answer_repeat(
-    shard: &Shard,
-    claim: &Claim,
-    session: Option<SessionRecord>,
-) -> Option<ClaimReply> {
-    if claim.connection_id == 0 || claim.connection_id != session?.connection_id {
-        return None;
-    }
-    shard.answer_repeated_claim(claim)
 }
 
 /// Adds what the device has to know of its keys, its mailbox and its budgets.

@@ -5,12 +5,12 @@
 //! |---|---|
 //! | waits for its commit | UNAVAILABLE, and its next repeat finds the session |
 //! | was replaced, or is older than the device's latest claim | `is_overtaken` |
-//! | was answered at a repeat, and its session has ended since | `is_overtaken` |
 //!
 //! This is not replicated. A new leader compares a held claim with the time of the session instead.
-//!
-//! The leader recognises a repeated claim before it logs the claim. A check in `apply` would need a
-//! new format, and a log entry for each repeat.
+//! Late attempts of an answered claim are refused by its mark in the log, and before format 10 by
+//! [`lost_attempts`].
+
+mod lost_attempts;
 
 use std::{
     collections::VecDeque,
@@ -21,15 +21,13 @@ use std::{
 
 use switchboard_engine::{Claim, ClaimReply, CommandStatus, DeviceId, SessionRecord};
 
+use self::lost_attempts::LostAttempts;
+
 /// For how long a leader remembers a claim. Two nodes may hold a call one after the other.
 const CLAIMS_REMEMBERED_FOR: Duration = switchboard_node::limits::HOLD_MAX.saturating_mul(2);
-/// A leader forgets sooner beyond this many marks. A claim leaves one, and one for the session that it
+/// A leader forgets sooner beyond this many notes. A claim leaves one, and one for the session that it
 /// has replaced.
-const CLAIM_MARKS_MAX: usize = 1 << 18;
-/// For how long a leader expects the first attempt of a claim that it has answered at a repeat.
-const LOST_ATTEMPT_AGE_MAX: Duration = Duration::from_secs(600);
-/// For how long after one lost attempt a leader expects further ones.
-const LOST_ATTEMPTS_SPREAD_MAX: Duration = Duration::from_secs(5);
+const CLAIM_NOTES_MAX: usize = 1 << 18;
 /// For how long the repeat of a claim waits for the commit of the first attempt.
 const CLAIM_PENDING_MAX: Duration = Duration::from_secs(5);
 
@@ -65,13 +63,13 @@ enum ClaimPhase {
 }
 
 #[derive(Clone, Copy)]
-struct ClaimMark {
+struct ClaimNote {
     connection: Fingerprint,
     phase: ClaimPhase,
     /// When the client has made the claim, in Unix milliseconds.
     called_at_ms: u64,
     /// On the clock of [`RecentClaims`].
-    marked_at_ms: u64,
+    noted_at_ms: u64,
 }
 
 pub(super) struct RecentClaims {
@@ -80,10 +78,8 @@ pub(super) struct RecentClaims {
     /// Milliseconds from `started_at` to the present batch.
     now_ms: u64,
     /// A device's latest claim is filed under the device, and an earlier one under its connection.
-    claims: MarkTable,
-    /// The connections whose claims were answered at a repeat. The first attempt may still lie in the
-    /// socket of a frozen node. It would bring back a session that no gateway knows.
-    lost_attempts: MarkTable,
+    claims: NoteTable,
+    lost_attempts: LostAttempts,
 }
 
 impl RecentClaims {
@@ -92,8 +88,8 @@ impl RecentClaims {
             hasher: RandomState::new(),
             started_at: Instant::now(),
             now_ms: 0,
-            claims: MarkTable::default(),
-            lost_attempts: MarkTable::default(),
+            claims: NoteTable::default(),
+            lost_attempts: LostAttempts::default(),
         }
     }
 
@@ -101,7 +97,7 @@ impl RecentClaims {
     pub(super) fn advance_to(&mut self, now: Instant) {
         self.now_ms = now.saturating_duration_since(self.started_at).as_millis() as u64;
         self.claims.forget_before(self.time_ago_ms(CLAIMS_REMEMBERED_FOR));
-        self.lost_attempts.forget_before(self.time_ago_ms(LOST_ATTEMPT_AGE_MAX));
+        self.lost_attempts.forget_old(self.now_ms);
     }
 
     fn time_ago_ms(&self, age: Duration) -> u64 {
@@ -123,7 +119,7 @@ impl RecentClaims {
             numbers.push(self.claims.newest_in_bucket(claim.connection));
         }
         for number in numbers {
-            // For a forgotten mark, this reads the oldest one. That saves a branch.
+            // For a forgotten note, this reads the oldest one. That saves a branch.
             let index = number.saturating_sub(self.claims.forgotten + 1) as usize;
             black_box(self.claims.ring.get(index).map(|chained| chained.key));
         }
@@ -142,29 +138,29 @@ impl RecentClaims {
         let latest = self.claims.find(claim.device).copied();
         if claim.has_connection_id {
             let earlier = self.claims.find(claim.connection).copied();
-            if earlier.is_some_and(|mark| mark.phase == ClaimPhase::Replaced) {
+            if earlier.is_some_and(|note| note.phase == ClaimPhase::Replaced) {
                 return ClaimDecision::Overtaken;
             }
-            let own = latest.filter(|mark| mark.connection == claim.connection).or(earlier);
-            if own.is_some_and(|mark| self.is_pending(&mark)) {
+            let own = latest.filter(|note| note.connection == claim.connection).or(earlier);
+            if own.is_some_and(|note| self.is_pending(&note)) {
                 return ClaimDecision::Pending;
             }
-            if self.recognize_lost_attempt(claim.connection) {
+            if self.lost_attempts.recognize(claim.connection, self.now_ms) {
                 return ClaimDecision::Overtaken;
             }
         }
         if was_held && self.latest_login_at_ms(claim.device, session) > called_at_ms {
             return ClaimDecision::Overtaken;
         }
-        // The new mark hides the device's latest one, whose repeats may still have to wait.
+        // The new note hides the device's latest one, whose repeats may still have to wait.
         if let Some(latest) = latest
             && self.is_pending(&latest)
             && !self.was_replaced(latest.connection)
         {
             self.claims.push(latest.connection, latest);
         }
-        let mark = self.new_mark(claim.connection, ClaimPhase::Proposed);
-        self.claims.push(claim.device, ClaimMark { called_at_ms, ..mark });
+        let note = self.new_note(claim.connection, ClaimPhase::Proposed);
+        self.claims.push(claim.device, ClaimNote { called_at_ms, ..note });
         ClaimDecision::Propose
     }
 
@@ -186,25 +182,13 @@ impl RecentClaims {
         let replaced =
             hash_connection(claim.device, old.gateway_id, old.incarnation, old.connection_id);
         if replaced != claim.connection {
-            self.claims.push(replaced, self.new_mark(replaced, ClaimPhase::Replaced));
+            self.claims.push(replaced, self.new_note(replaced, ClaimPhase::Replaced));
         }
     }
 
     /// For a claim that the client has repeated, and that has its session now.
     pub(super) fn expect_lost_attempt(&mut self, claim: ClaimFingerprints) {
-        let mark = self.new_mark(claim.connection, ClaimPhase::Expected);
-        self.lost_attempts.push(claim.connection, mark);
-    }
-
-    /// True for the first lost attempt of a claim, and for further ones that follow it closely. Later
-    /// claims pass, in case a gateway uses the id of the connection again.
-    fn recognize_lost_attempt(&mut self, connection: Fingerprint) -> bool {
-        let Some(mark) = self.lost_attempts.find(connection).copied() else { return false };
-        if mark.phase == ClaimPhase::Expected {
-            self.lost_attempts.push(connection, self.new_mark(connection, ClaimPhase::Refused));
-            return true;
-        }
-        mark.marked_at_ms >= self.time_ago_ms(LOST_ATTEMPTS_SPREAD_MAX)
+        self.lost_attempts.expect(claim.connection, self.now_ms);
     }
 
     /// True if a claim that was made after `at_ms` has got a session, or is about to get one.
@@ -235,17 +219,17 @@ impl RecentClaims {
     }
 
     /// A claim is pending only for a while, because its outcome may stay unknown.
-    fn is_pending(&self, mark: &ClaimMark) -> bool {
-        mark.phase == ClaimPhase::Proposed
-            && mark.marked_at_ms >= self.time_ago_ms(CLAIM_PENDING_MAX)
+    fn is_pending(&self, note: &ClaimNote) -> bool {
+        note.phase == ClaimPhase::Proposed
+            && note.noted_at_ms >= self.time_ago_ms(CLAIM_PENDING_MAX)
     }
 
     fn was_replaced(&mut self, connection: Fingerprint) -> bool {
-        self.claims.find(connection).is_some_and(|mark| mark.phase == ClaimPhase::Replaced)
+        self.claims.find(connection).is_some_and(|note| note.phase == ClaimPhase::Replaced)
     }
 
-    fn new_mark(&self, connection: Fingerprint, phase: ClaimPhase) -> ClaimMark {
-        ClaimMark { connection, phase, called_at_ms: 0, marked_at_ms: self.now_ms }
+    fn new_note(&self, connection: Fingerprint, phase: ClaimPhase) -> ClaimNote {
+        ClaimNote { connection, phase, called_at_ms: 0, noted_at_ms: self.now_ms }
     }
 }
 
@@ -260,40 +244,40 @@ fn hash_connection(
     xxhash_rust::xxh3::xxh3_64_with_seed(words.as_flattened(), device)
 }
 
-/// The newest marks in one ring, numbered from 1. A bucket is a chain from its newest mark to older
-/// ones. A chain ends at a number that has left the ring, so forgetting a mark changes no bucket.
+/// The newest notes in one ring, numbered from 1. A bucket is a chain from its newest note to older
+/// ones. A chain ends at a number that has left the ring, so forgetting a note changes no bucket.
 #[derive(Default)]
-struct MarkTable {
-    ring: VecDeque<ChainedMark>,
-    /// The number of marks that have left the ring.
+struct NoteTable {
+    ring: VecDeque<ChainedNote>,
+    /// The number of notes that have left the ring.
     forgotten: u64,
-    /// The number of the newest mark in each bucket, or 0. The length is 0 or a power of two.
+    /// The number of the newest note in each bucket, or 0. The length is 0 or a power of two.
     buckets: Vec<u64>,
 }
 
-struct ChainedMark {
+struct ChainedNote {
     key: Fingerprint,
-    /// The number of the next older mark in the same bucket.
+    /// The number of the next older note in the same bucket.
     older: u64,
-    mark: ClaimMark,
+    note: ClaimNote,
 }
 
-impl MarkTable {
-    /// The newest mark that is filed under `key`.
-    fn find(&mut self, key: Fingerprint) -> Option<&mut ClaimMark> {
+impl NoteTable {
+    /// The newest note that is filed under `key`.
+    fn find(&mut self, key: Fingerprint) -> Option<&mut ClaimNote> {
         let mut number = self.newest_in_bucket(key);
         while number > self.forgotten {
             let index = (number - self.forgotten - 1) as usize;
             if self.ring[index].key == key {
-                return Some(&mut self.ring[index].mark);
+                return Some(&mut self.ring[index].note);
             }
             number = self.ring[index].older;
         }
         None
     }
 
-    fn push(&mut self, key: Fingerprint, mark: ClaimMark) {
-        if self.ring.len() == CLAIM_MARKS_MAX {
+    fn push(&mut self, key: Fingerprint, note: ClaimNote) {
+        if self.ring.len() == CLAIM_NOTES_MAX {
             self.ring.pop_front();
             self.forgotten += 1;
         }
@@ -303,7 +287,7 @@ impl MarkTable {
                 self.link(index);
             }
         }
-        self.ring.push_back(ChainedMark { key, older: 0, mark });
+        self.ring.push_back(ChainedNote { key, older: 0, note });
         self.link(self.ring.len() - 1);
     }
 
@@ -322,13 +306,13 @@ impl MarkTable {
     }
 
     fn forget_before(&mut self, time_ms: u64) {
-        while self.ring.pop_front_if(|oldest| oldest.mark.marked_at_ms < time_ms).is_some() {
+        while self.ring.pop_front_if(|oldest| oldest.note.noted_at_ms < time_ms).is_some() {
             self.forgotten += 1;
         }
         // Gives back the memory of a storm of logins.
         if self.buckets.len() > 64 * (self.ring.len() + 1) {
             for chained in std::mem::take(self).ring {
-                self.push(chained.key, chained.mark);
+                self.push(chained.key, chained.note);
             }
         }
     }
@@ -337,7 +321,7 @@ impl MarkTable {
 #[cfg(test)]
 mod tests {
     use super::{
-        ClaimDecision::{Overtaken, Pending, Propose},
+        ClaimDecision::{Pending, Propose},
         *,
     };
 
@@ -360,27 +344,13 @@ mod tests {
     }
 
     #[test]
-    fn all_lost_attempts_are_refused_and_their_id_is_free_afterwards() {
-        let mut recent = RecentClaims::new();
-        let claim = identify(&recent, 1);
-        recent.expect_lost_attempt(claim);
-        let arrived_at = recent.started_at + LOST_ATTEMPT_AGE_MAX / 2;
-        recent.advance_to(arrived_at);
-        assert_eq!(recent.decide(claim, None, 0, false), Overtaken);
-        recent.advance_to(arrived_at + LOST_ATTEMPTS_SPREAD_MAX);
-        assert_eq!(recent.decide(claim, None, 0, false), Overtaken);
-        recent.advance_to(arrived_at + 2 * LOST_ATTEMPTS_SPREAD_MAX);
-        assert_eq!(recent.decide(claim, None, 0, false), Propose);
-    }
-
-    #[test]
-    fn the_table_keeps_exactly_its_newest_marks_and_shrinks_after_a_storm() {
+    fn the_table_keeps_exactly_its_newest_notes_and_shrinks_after_a_storm() {
         let key = |number| hash_connection(0, 0, 0, number);
-        let mark = RecentClaims::new().new_mark(0, ClaimPhase::Replaced);
-        let mut table = MarkTable::default();
-        let count = CLAIM_MARKS_MAX as u64 + 100;
+        let note = RecentClaims::new().new_note(0, ClaimPhase::Replaced);
+        let mut table = NoteTable::default();
+        let count = CLAIM_NOTES_MAX as u64 + 100;
         for number in 0..count {
-            table.push(key(number), ClaimMark { marked_at_ms: number, ..mark });
+            table.push(key(number), ClaimNote { noted_at_ms: number, ..note });
         }
         for number in 0..count {
             assert_eq!(table.find(key(number)).is_some(), number >= 100);

@@ -39,6 +39,7 @@ use tonic::Status;
 use super::notices::GatewayNotices;
 use crate::{
     batch_items::{BatchRequest as _, propose_items, status_of},
+    call_marks::CallMarker,
     errors,
     leases::Incarnation,
     limits,
@@ -71,11 +72,21 @@ impl Revocations {
         &self,
         request: v1::RevokeRequest,
     ) -> Result<v1::RevokeResponse, Status> {
+        let mut marker = CallMarker::new(&self.replicas, request.request_id);
         let command = |device: DeviceRef| {
             validate::destination("devices", Some(&device)).map_err(|fault| fault.status())?;
-            Ok(Command::Revoke(Revoke { device: decode_device(Some(device)) }))
+            Ok(marker.mark(Command::Revoke(Revoke { device: decode_device(Some(device)) })))
         };
-        let replies = propose_items(&self.replicas, request.devices, command, identity).await?;
+        let commands = request.devices.into_iter().map(command).collect();
+        Ok(v1::RevokeResponse { results: self.propose_revocations(commands).await? })
+    }
+
+    /// Proposes `Revoke` commands, and waits until their sessions have ended.
+    pub(crate) async fn propose_revocations(
+        &self,
+        commands: Vec<Result<Command, ItemStatus>>,
+    ) -> Result<Vec<revoke_response::Result>, Status> {
+        let replies = propose_items(&self.replicas, commands, identity, identity).await?;
         let results = replies.into_iter().map(|reply| match reply {
             Ok(Reply::Revoked(RevokeReply { status, revoked_at_ms, sessions })) => {
                 let sessions = self.live_sessions(sessions);
@@ -91,16 +102,17 @@ impl Revocations {
                 result.set_status(ItemStatus::Unavailable);
             }
         }
-        Ok(v1::RevokeResponse { results })
+        Ok(results)
     }
 
     pub(crate) async fn erase(
         &self,
         request: v1::EraseRequest,
     ) -> Result<v1::EraseResponse, Status> {
+        let mut marker = CallMarker::new(&self.replicas, request.request_id);
         let command = |user: bytes::Bytes| {
             validate::user(&user).map_err(|fault| fault.status())?;
-            Ok(Command::Erase(Erase { user }))
+            Ok(marker.mark(Command::Erase(Erase { user })))
         };
         let replies = propose_items(&self.replicas, request.users, command, identity).await?;
         let results = replies.into_iter().map(|reply| match reply {

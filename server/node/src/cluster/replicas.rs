@@ -284,7 +284,7 @@ impl Replicas {
     /// Proposes a command to the meta group. The command must be one that replies with
     /// `Reply::Done`.
     pub async fn change_meta(&self, command: Command) -> Result<(), Status> {
-        match self.propose_meta(command).await? {
+        match self.propose_meta(command).await?.for_caller() {
             Reply::Done(status) => errors::check_applied(status),
             other => Err(errors::internal(format!("unexpected reply: {other:?}"))),
         }

@@ -70,8 +70,14 @@ pub(super) async fn execute(admin: Arc<Admin>, request: ApiRequest) -> ApiResult
 
 /// Returns when leaderships have been transferred, or when moves have been recorded.
 async fn carry_out(admin: &Admin, action: OperatorAction, plan: &ActionPlan) -> Result<(), Status> {
-    let drain =
-        |node_id, undo| Change::DrainNode(v1::DrainNodeRequest { node_id, undo, force: false });
+    let drain = |node_id, undo| {
+        Change::DrainNode(v1::DrainNodeRequest {
+            node_id,
+            undo,
+            force: false,
+            ..Default::default()
+        })
+    };
     let change = match action {
         OperatorAction::StepDown { node, .. } => {
             return transfer_leaders(admin, node, plan.transfers.clone()).await;
@@ -79,7 +85,7 @@ async fn carry_out(admin: &Admin, action: OperatorAction, plan: &ActionPlan) -> 
         OperatorAction::Split {} => {
             Change::BeginSplit(v1::BeginSplitRequest { to: plan.shards, ..Default::default() })
         }
-        OperatorAction::AbortSplit {} => Change::AbortSplit(v1::AbortSplitRequest {}),
+        OperatorAction::AbortSplit {} => Change::AbortSplit(v1::AbortSplitRequest::default()),
         OperatorAction::Drain { node } => drain(node, false),
         OperatorAction::StopDrain { node } => drain(node, true),
         OperatorAction::AbortMove { shard } => {
@@ -99,7 +105,7 @@ async fn transfer_leaders(
     transfers: Vec<PlannedChange>,
 ) -> Result<(), Status> {
     let transfer = |PlannedChange { shard, to, .. }| {
-        let request = v1::TransferLeaderRequest { shard, to_node_id: to };
+        let request = v1::TransferLeaderRequest { shard, to_node_id: to, ..Default::default() };
         admin.forwarder.ask_node(leader, request, |it| admin.move_steps.transfer_leader(it))
     };
     let results = stream::iter(transfers).map(transfer).buffered(limits::TRANSFERS_AT_ONCE_MAX);

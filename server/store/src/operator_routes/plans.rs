@@ -158,6 +158,7 @@ fn plan_rebalance(planned: v1::PlanRebalanceResponse) -> Result<ActionPlan, Stat
         refuse_split: true,
         rebalance: true,
         force: false,
+        ..Default::default()
     };
     plan.notes.extend(remarks);
     Ok(plan)
@@ -202,6 +203,7 @@ async fn plan_split(admin: &Admin, view: &ClusterView) -> Result<ActionPlan, Sta
             to,
             dry_run: true,
             force: false,
+            ..Default::default()
         }))
         .await?;
     let notes = [

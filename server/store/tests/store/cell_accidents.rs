@@ -330,7 +330,7 @@ async fn a_forced_resume_overrules_no_decision_that_a_silent_cell_knows() {
     assert_eq!(change_with_losses(&b, resume("b", true)).await, Ok(vec![]));
     send(&mut a, &user_in(1), 0).await;
     assert!(is_unavailable(&mut b, &user_in(2)).await, "cell c may have this shard");
-    let request = v1::ChangeCellsRequest { change: Some(begin_move(1, "a")) };
+    let request = v1::ChangeCellsRequest { change: Some(begin_move(1, "a")), ..Default::default() };
     let mut cells = v1::cell_service_client::CellServiceClient::new(b.operator_channel.clone());
     let refusal = cells.change(request).await.unwrap_err();
     assert!(refusal.message().contains("has not heard from cell c"), "{refusal}");

@@ -67,7 +67,7 @@ pub(crate) async fn change_with_losses(
 ) -> Result<Vec<u32>, String> {
     let mut cells = CellServiceClient::new(store.operator_channel.clone());
     wait_for("an answer", async || {
-        let request = v1::ChangeCellsRequest { change: Some(change.clone()) };
+        let request = v1::ChangeCellsRequest { change: Some(change.clone()), ..Default::default() };
         let status = match cells.change(request).await {
             Ok(response) => return Some(Ok(response.into_inner().lost_shards)),
             Err(status) => status,
@@ -174,7 +174,7 @@ async fn a_shard_takes_messages_ids_values_and_sessions_to_another_cell_and_back
     b.shutdown().await;
     assert!(is_unavailable(&mut a, &user).await);
     send(&mut a, &user_in(0), 0).await;
-    let request = v1::ChangeCellsRequest { change: Some(begin_move(1, "a")) };
+    let request = v1::ChangeCellsRequest { change: Some(begin_move(1, "a")), ..Default::default() };
     let refusal =
         CellServiceClient::new(a.operator_channel.clone()).change(request).await.unwrap_err();
     assert_eq!(refusal.code(), Code::Unavailable, "only the owner gives a shard away");

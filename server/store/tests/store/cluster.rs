@@ -286,14 +286,14 @@ async fn a_node_that_shuts_down_completes_all_accepted_calls() {
 async fn leadership_is_transferred_through_any_node() {
     let mut nodes = TestStores::start().await;
     for to_node_id in [2, 3, 1] {
-        let request = v1::TransferLeaderRequest { shard: 2, to_node_id };
+        let request = v1::TransferLeaderRequest { shard: 2, to_node_id, ..Default::default() };
         // The node forwards the request to the leader, which may refuse it if it was just elected.
         retry_unavailable(async || nodes.stores[0].cluster.transfer_leader(request).await).await;
     }
     for (shard, to_node_id, code, reason) in
         [(2, 9, Code::FailedPrecondition, "NOT_MEMBER"), (4, 1, Code::NotFound, "UNKNOWN_SHARD")]
     {
-        let request = v1::TransferLeaderRequest { shard, to_node_id };
+        let request = v1::TransferLeaderRequest { shard, to_node_id, ..Default::default() };
         let refusal =
             expect_refusal(async || nodes.stores[0].cluster.transfer_leader(request).await);
         assert_error(&refusal.await, code, reason, false);
@@ -585,7 +585,7 @@ async fn a_new_leader_finishes_the_sweep_of_the_previous_one() {
     nodes.stores[0].register("gateway-1", Kind::Gateway).await;
     for shard in 0..4 {
         for to_node_id in 1..=3 {
-            let request = v1::TransferLeaderRequest { shard, to_node_id };
+            let request = v1::TransferLeaderRequest { shard, to_node_id, ..Default::default() };
             // The node may refuse a transfer. It is enough that some of them succeed.
             let _ = nodes.stores[0].cluster.transfer_leader(request).await;
         }

@@ -32,7 +32,7 @@ async fn log_in(store: &mut TestStore, number: u32, token_issued_at_ms: u64) -> 
     })
     .await;
     let items = vec![release_request::Item { device, epoch: claimed.epoch }];
-    let release = v1::ReleaseRequest { items };
+    let release = v1::ReleaseRequest { items, ..Default::default() };
     retry_unavailable(async || store.sessions.release(release.clone()).await).await;
     claimed.status()
 }
@@ -81,7 +81,7 @@ async fn a_revoked_login_stays_out_after_a_month() {
     let mut store = start_at(dir.path(), clock.clone()).await;
     assert_eq!(log_in(&mut store, 1, ISSUED_AT_MS).await, ItemStatus::Ok);
     let mut users = UserServiceClient::new(store.channel.clone());
-    let revocation = v1::RevokeRequest { devices: vec![device("bob", 0)] };
+    let revocation = v1::RevokeRequest { devices: vec![device("bob", 0)], ..Default::default() };
     let revoked = single(users.revoke(revocation).await.unwrap().into_inner().results);
     store.server.shutdown().await;
 
@@ -114,6 +114,41 @@ fn sign_list(key: &Ed25519KeyPair, version: u64, numbers: &[u32]) -> Option<v1::
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_id_of_a_call_repeats_that_call_and_authorizes_no_other_removal() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = start(dir.path()).await;
+    let mut keys = KeyServiceClient::new(store.channel.clone());
+    let user_key = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap();
+    let request_id = crate::harness::id(1);
+    let publish = |version, numbers| v1::PublishKeysRequest {
+        device: Some(device("bob", 1)),
+        keys: Some(v1::DeviceKeys { one_time_keys: Vec::new(), fallback_key: "key".into() }),
+        device_list: sign_list(&user_key, version, numbers),
+        request_id: request_id.clone(),
+        ..<_>::default()
+    };
+    let remove = |number, version, numbers| v1::RemoveDeviceRequest {
+        device: Some(device("bob", number)),
+        device_list: sign_list(&user_key, version, numbers),
+        request_id: request_id.clone(),
+    };
+    for number in [2, 3] {
+        assert_eq!(log_in(&mut store, number, 1).await, ItemStatus::Ok);
+    }
+    keys.publish(publish(1, &[1, 2, 3])).await.unwrap();
+    for (request, expected) in [
+        (remove(2, 1, &[1, 2, 3]), ItemStatus::Fenced),
+        (remove(3, 2, &[1, 2]), ItemStatus::Ok),
+        (remove(3, 2, &[1, 2]), ItemStatus::Ok),
+        (remove(2, 2, &[1, 2]), ItemStatus::Fenced),
+    ] {
+        assert_eq!(keys.remove(request).await.unwrap().into_inner().status(), expected);
+    }
+    assert_eq!(store.locate(b"bob").await.devices, [1, 2]);
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_removal_that_overtakes_the_keys_of_the_remaining_device_keeps_the_user_reachable() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = start(dir.path()).await;
@@ -128,6 +163,7 @@ async fn a_removal_that_overtakes_the_keys_of_the_remaining_device_keeps_the_use
     let remove_first = |version| v1::RemoveDeviceRequest {
         device: Some(device("bob", 1)),
         device_list: sign_list(&user_key, version, &[2]),
+        ..Default::default()
     };
     let read_list = v1::DevicesRequest { user: "bob".into() };
     assert_eq!(log_in(&mut store, 2, 1).await, ItemStatus::Ok);

@@ -136,6 +136,7 @@ impl TestStore {
             name: name.to_owned(),
             address: "127.0.0.1:1".to_owned(),
             kind: kind.into(),
+            ..Default::default()
         };
         let register = async || self.gateways.register(request.clone()).await;
         let registered = retry_unavailable(register).await.into_inner();
@@ -253,7 +254,7 @@ pub(crate) async fn forget_push_token(store: &mut TestStore, token: &str) -> Ite
     let device = Some(device("bob", 1));
     let push_token = token.to_owned();
     let item = v1::forget_push_token_request::Item { device, push_token };
-    let request = v1::ForgetPushTokenRequest { items: vec![item] };
+    let request = v1::ForgetPushTokenRequest { items: vec![item], ..Default::default() };
     single(store.sessions.forget_push_token(request).await.unwrap().into_inner().results).status()
 }
 

@@ -86,7 +86,7 @@ async fn a_malformed_or_unauthorized_request_changes_no_list_and_no_report() {
     let reported_user = vec![0xff].into();
     let report = Some(v1::Report { id, reporter, reported_user, ..Default::default() });
     let mut reports = ReportServiceClient::new(store.channel.clone());
-    reports.submit(v1::SubmitReportRequest { report }).await.unwrap();
+    reports.submit(v1::SubmitReportRequest { report, ..Default::default() }).await.unwrap();
     let before = read(&shop, "ann", "").await;
     let valid = pair("ann", "block", "bob");
     let with = |second: Value| json!({ "pairs": [valid, second] });

@@ -281,7 +281,7 @@ async fn a_new_id_at_the_address_of_a_dead_node_replaces_that_node() {
 
     let drain = v1::DrainNodeRequest { node_id: 3, undo: false, ..Default::default() };
     wait_until("the drain begins", async || cluster.drain_node(drain).await.is_ok()).await;
-    let remove = v1::RemoveNodeRequest { node_id: 3 };
+    let remove = v1::RemoveNodeRequest { node_id: 3, ..Default::default() };
     wait_until("the node is removed", async || cluster.remove_node(remove).await.is_ok()).await;
     nodes.assert_equal_replicas().await;
     assert_eq!(fetch_message_ids(&mut nodes.stores[2], "bob").await, [1]);

@@ -239,6 +239,7 @@ async fn invalid_registrations_and_purges_are_refused() {
         name: name.to_owned(),
         address: address.to_owned(),
         kind,
+        ..Default::default()
     };
     for (request, reason) in [
         (register("", "a:1", 0), "TEXT_LENGTH"),
@@ -250,7 +251,11 @@ async fn invalid_registrations_and_purges_are_refused() {
         assert_error(&error, Code::InvalidArgument, reason, false);
     }
     enqueue_one(&mut store).await;
-    let purge = |device, reason: &str| v1::PurgeRequest { device, reason: reason.to_owned() };
+    let purge = |device, reason: &str| v1::PurgeRequest {
+        device,
+        reason: reason.to_owned(),
+        ..Default::default()
+    };
     for (request, reason) in [
         (purge(None, "why"), "DEVICE_MISSING"),
         (purge(Some(device("", 1)), "why"), "USER_LENGTH"),

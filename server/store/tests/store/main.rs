@@ -18,6 +18,7 @@ mod http_api;
 mod identity;
 mod in_process;
 mod json_schema;
+mod late_attempts;
 mod limits;
 mod look_ups;
 mod many_watches;

@@ -23,13 +23,16 @@ use crate::{
 };
 
 /// A request whose first attempt was made before the test began.
-fn made_long_ago<T>(message: T) -> Request<T> {
+pub(crate) fn made_long_ago<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert(WAITED_MS_HEADER, 3_600_000.into());
     request
 }
 
-fn claim_of_bob((gateway_id, incarnation): (u32, u64), connection_id: u64) -> v1::ClaimRequest {
+pub(crate) fn claim_of_bob(
+    (gateway_id, incarnation): (u32, u64),
+    connection_id: u64,
+) -> v1::ClaimRequest {
     let device = Some(device("bob", 1));
     let item = v1::claim_request::Item { device, connection_id, ..Default::default() };
     v1::ClaimRequest { items: vec![item], gateway_id, incarnation }
@@ -83,10 +86,16 @@ async fn an_old_claim_release_or_removal_ends_no_later_session() {
     }
     let bob = Some(device("bob", 1));
     let items = vec![v1::release_request::Item { device: bob.clone(), epoch: 0 }];
-    let released = store.sessions.release(made_long_ago(v1::ReleaseRequest { items })).await;
+    let released = store
+        .sessions
+        .release(made_long_ago(v1::ReleaseRequest { items, ..Default::default() }))
+        .await;
     assert_eq!(single(released.unwrap().into_inner().results).status(), ItemStatus::Fenced);
     let items = vec![v1::unregister_request::Item { device: bob }];
-    let removed = store.sessions.unregister(made_long_ago(v1::UnregisterRequest { items })).await;
+    let removed = store
+        .sessions
+        .unregister(made_long_ago(v1::UnregisterRequest { items, ..Default::default() }))
+        .await;
     assert_eq!(single(removed.unwrap().into_inner().results).status(), ItemStatus::Fenced);
     assert_eq!(single(store.locate(b"bob").await.sessions).epoch, later.epoch);
     store.server.shutdown().await;
@@ -101,10 +110,13 @@ async fn an_old_removal_spares_a_device_that_has_logged_in_and_out_since() {
     let epoch = store.claim(gateway, device("bob", 1), 1).await.epoch;
     let bob = Some(device("bob", 1));
     let items = vec![v1::release_request::Item { device: bob.clone(), epoch }];
-    store.sessions.release(v1::ReleaseRequest { items }).await.unwrap();
+    store.sessions.release(v1::ReleaseRequest { items, ..Default::default() }).await.unwrap();
 
     let items = vec![v1::unregister_request::Item { device: bob }];
-    let removed = store.sessions.unregister(made_long_ago(v1::UnregisterRequest { items })).await;
+    let removed = store
+        .sessions
+        .unregister(made_long_ago(v1::UnregisterRequest { items, ..Default::default() }))
+        .await;
     assert_eq!(single(removed.unwrap().into_inner().results).status(), ItemStatus::Fenced);
     assert_eq!(store.fetch(device("bob", 1)).await.messages.len(), 1);
     store.server.shutdown().await;
@@ -117,7 +129,7 @@ async fn a_first_attempt_that_arrives_after_the_release_brings_no_session_back()
     let gateway = store.register("one", Kind::Gateway).await;
     let epoch = claim(&store, made_long_ago(claim_of_bob(gateway, 1))).await.epoch;
     let items = vec![v1::release_request::Item { device: Some(device("bob", 1)), epoch }];
-    store.sessions.release(v1::ReleaseRequest { items }).await.unwrap();
+    store.sessions.release(v1::ReleaseRequest { items, ..Default::default() }).await.unwrap();
 
     assert!(claim(&store, Request::new(claim_of_bob(gateway, 1))).await.is_overtaken);
     assert_eq!(store.locate(b"bob").await.sessions, []);
@@ -128,7 +140,11 @@ async fn a_first_attempt_that_arrives_after_the_release_brings_no_session_back()
 async fn an_old_purge_removes_no_later_message() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = start(dir.path()).await;
-    let purge = v1::PurgeRequest { device: Some(device("bob", 1)), reason: "a test".to_owned() };
+    let purge = v1::PurgeRequest {
+        device: Some(device("bob", 1)),
+        reason: "a test".to_owned(),
+        ..Default::default()
+    };
     store.mailboxes.purge(made_long_ago(purge.clone())).await.unwrap();
     store.enqueue(message("alice", "bob", 1, b"later")).await;
 

@@ -35,7 +35,15 @@ pub(crate) async fn start_with(change: impl FnOnce(&mut StoreConfig)) -> (TempDi
 }
 
 pub(crate) async fn split(operator: &Client, to: u32) {
-    operator.begin_split(v1::BeginSplitRequest { to, force: true, dry_run: false }).await.unwrap();
+    operator
+        .begin_split(v1::BeginSplitRequest {
+            to,
+            force: true,
+            dry_run: false,
+            ..Default::default()
+        })
+        .await
+        .unwrap();
     let has_ended =
         async || operator.split_progress().await.is_ok_and(|now| now.hand_overs_left == 0);
     wait_until("the split has ended", has_ended).await;
@@ -342,7 +350,8 @@ async fn an_upgrade_turns_tags_on_only_where_no_key_would_move() {
 async fn the_plan_of_a_split_counts_the_steps_that_would_wait_for_another_shard() {
     let (_dir, store) = start_with(|_| {}).await;
     let operator = connect(&store);
-    let request = v1::BeginSplitRequest { to: 2, dry_run: true, force: false };
+    let request =
+        v1::BeginSplitRequest { to: 2, dry_run: true, force: false, ..Default::default() };
     let count_waits =
         async || operator.begin_split(request).await.unwrap().loss.unwrap().behind_write_count;
     let mut client = RespClient::connect(&store).await;

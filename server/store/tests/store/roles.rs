@@ -67,7 +67,11 @@ async fn a_gateway_cannot_acknowledge_or_release_without_the_epoch_of_the_sessio
             .ack(v1::AckRequest { items: vec![ack], ..Default::default() })
             .await
             .unwrap_err(),
-        store.sessions.release(v1::ReleaseRequest { items: vec![release] }).await.unwrap_err(),
+        store
+            .sessions
+            .release(v1::ReleaseRequest { items: vec![release], ..Default::default() })
+            .await
+            .unwrap_err(),
     ] {
         assert_eq!(refused.code(), Code::PermissionDenied);
         assert!(refused.message().contains("needs the role operator"), "{refused}");

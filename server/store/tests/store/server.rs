@@ -117,7 +117,10 @@ async fn a_node_without_a_cluster_asks_clients_to_repeat_their_calls() {
     let watch = v1::WatchRequest { users: vec![bob.user.clone()], ..Default::default() };
     let refusals = [
         keys.devices(v1::DevicesRequest { user: bob.user.clone() }).await.unwrap_err(),
-        users.revoke(v1::RevokeRequest { devices: vec![bob] }).await.unwrap_err(),
+        users
+            .revoke(v1::RevokeRequest { devices: vec![bob], ..Default::default() })
+            .await
+            .unwrap_err(),
         store.sessions.watch(watch).await.unwrap_err(),
         store.gateways.watch(v1::WatchGatewaysRequest::default()).await.unwrap_err(),
         store.gateways.list(v1::ListRequest::default()).await.unwrap_err(),

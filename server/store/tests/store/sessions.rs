@@ -35,7 +35,7 @@ async fn the_newest_claim_wins_and_a_stale_epoch_changes_nothing() {
     assert_status(stale.status, ItemStatus::Fenced);
     let release = async |store: &mut crate::harness::TestStore, epoch| {
         let item = release_request::Item { device: Some(device("bob", 1)), epoch };
-        let request = v1::ReleaseRequest { items: vec![item] };
+        let request = v1::ReleaseRequest { items: vec![item], ..Default::default() };
         single(store.sessions.release(request).await.unwrap().into_inner().results).status
     };
     assert_status(release(&mut store, first.epoch).await, ItemStatus::Fenced);
@@ -146,7 +146,7 @@ async fn unregister_removes_a_device_and_empties_the_primary() {
     store.enqueue(message("alice", "bob", 1, b"x")).await;
     let items = [device("bob", 1), device("bob", 2), device("bob", 0)]
         .map(|device| unregister_request::Item { device: Some(device) });
-    let request = v1::UnregisterRequest { items: items.into() };
+    let request = v1::UnregisterRequest { items: items.into(), ..Default::default() };
     let results = store.sessions.unregister(request).await.unwrap().into_inner().results;
     assert_status(results[0].status, ItemStatus::Ok);
     assert_status(results[1].status, ItemStatus::Ok);
@@ -213,7 +213,12 @@ async fn a_revocation_refuses_older_tokens_and_an_erasure_removes_everything() {
         single(store.sessions.claim(request).await.unwrap().into_inner().results)
     };
     let devices = vec![device("bob", 2), device("", 1), device("bob", 65_536)];
-    let results = users.revoke(v1::RevokeRequest { devices }).await.unwrap().into_inner().results;
+    let results = users
+        .revoke(v1::RevokeRequest { devices, ..Default::default() })
+        .await
+        .unwrap()
+        .into_inner()
+        .results;
     let statuses: Vec<_> = results.iter().map(|result| result.status()).collect();
     assert_eq!(statuses, [ItemStatus::Ok, ItemStatus::Invalid, ItemStatus::Invalid]);
     let revoked_at_ms = results[0].revoked_at_ms;
@@ -224,7 +229,8 @@ async fn a_revocation_refuses_older_tokens_and_an_erasure_removes_everything() {
 
     // The gateway registers again. This ends its sessions, so no connection has to be closed.
     store.register("one", Kind::Gateway).await;
-    let request = v1::EraseRequest { users: vec!["bob".into(), Bytes::new()] };
+    let request =
+        v1::EraseRequest { users: vec!["bob".into(), Bytes::new()], ..Default::default() };
     let results = users.erase(request).await.unwrap().into_inner().results;
     let erased = (results[0].status(), results[0].devices, results[0].messages);
     assert_eq!((erased, results[1].status()), ((ItemStatus::Ok, 2, 2), ItemStatus::Invalid));

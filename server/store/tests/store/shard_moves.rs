@@ -88,7 +88,7 @@ async fn wait_for_end(mut progress: Streaming<v1::MoveProgress>) {
 
 pub(crate) async fn move_shard(store: &mut TestStore, replica: ReplicaMove) {
     let mut cluster = store.cluster.clone();
-    let request = v1::MoveShardRequest { replica: Some(replica) };
+    let request = v1::MoveShardRequest { replica: Some(replica), ..Default::default() };
     wait_for_end(retry_unavailable(async || cluster.move_shard(request).await).await.into_inner())
         .await;
 }
@@ -292,14 +292,16 @@ async fn a_node_is_drained_under_load_and_removed() {
     let drain = v1::DrainNodeRequest { node_id: 1, undo: false, ..Default::default() };
     let refusal = expect_refusal(async || cluster.drain_node(drain).await).await;
     assert_error(&refusal, Code::FailedPrecondition, "NOWHERE_TO_GO", false);
-    let refusal =
-        expect_refusal(async || cluster.remove_node(v1::RemoveNodeRequest { node_id: 1 }).await)
-            .await;
+    let refusal = expect_refusal(async || {
+        cluster.remove_node(v1::RemoveNodeRequest { node_id: 1, ..Default::default() }).await
+    })
+    .await;
     assert_error(&refusal, Code::FailedPrecondition, "HAS_REPLICAS", false);
     assert!(refusal.message().contains("[0, 1, 2, 3]"), "{}", refusal.message());
-    let refusal =
-        expect_refusal(async || cluster.remove_node(v1::RemoveNodeRequest { node_id: 9 }).await)
-            .await;
+    let refusal = expect_refusal(async || {
+        cluster.remove_node(v1::RemoveNodeRequest { node_id: 9, ..Default::default() }).await
+    })
+    .await;
     assert_error(&refusal, Code::NotFound, "UNKNOWN_NODE", false);
 
     add_node(&mut nodes, 4).await;
@@ -314,8 +316,10 @@ async fn a_node_is_drained_under_load_and_removed() {
         !has_replicas && list_moves(&mut others[0]).await.is_empty()
     })
     .await;
-    retry_unavailable(async || cluster.remove_node(v1::RemoveNodeRequest { node_id: 1 }).await)
-        .await;
+    retry_unavailable(async || {
+        cluster.remove_node(v1::RemoveNodeRequest { node_id: 1, ..Default::default() }).await
+    })
+    .await;
     load.assert_nothing_lost(others).await;
     wait_until("node 1 is no longer listed", async || {
         list_node_ids(&mut others[0]).await == BTreeSet::from([2, 3, 4])
@@ -350,8 +354,10 @@ async fn one_of_two_nodes_can_be_removed() {
         })
         .await;
         let mut cluster = nodes.stores[0].cluster.clone();
-        retry_unavailable(async || cluster.remove_node(v1::RemoveNodeRequest { node_id }).await)
-            .await;
+        retry_unavailable(async || {
+            cluster.remove_node(v1::RemoveNodeRequest { node_id, ..Default::default() }).await
+        })
+        .await;
         nodes.stores.remove(1).server.shutdown().await;
         nodes.dirs.remove(1);
         // The meta group still accepts changes.
@@ -408,7 +414,8 @@ async fn a_move_to_a_node_that_is_down_stalls_and_can_be_aborted() {
     stopped.server.shutdown().await;
     let store = &mut nodes.stores[0];
     let mut cluster = store.cluster.clone();
-    let request = v1::MoveShardRequest { replica: Some(replica_move(2, 1, 4)) };
+    let request =
+        v1::MoveShardRequest { replica: Some(replica_move(2, 1, 4)), ..Default::default() };
     let progress = retry_unavailable(async || cluster.move_shard(request).await).await.into_inner();
     let again = expect_refusal(async || cluster.move_shard(request).await).await;
     assert_error(&again, Code::FailedPrecondition, "MOVE_UNDER_WAY", false);
@@ -455,7 +462,8 @@ async fn a_node_with_an_almost_full_disk_gets_no_replicas() {
     .await;
     assert_eq!(plan.into_inner().moves, []);
 
-    let request = v1::MoveShardRequest { replica: Some(replica_move(1, 2, 4)) };
+    let request =
+        v1::MoveShardRequest { replica: Some(replica_move(1, 2, 4)), ..Default::default() };
     let progress = retry_unavailable(async || cluster.move_shard(request).await).await.into_inner();
     wait_until("the move is stalled", async || {
         let moves = list_moves(store).await;
@@ -583,7 +591,7 @@ async fn moves_that_would_lose_data_or_a_majority_are_refused() {
         (replica_move(0, 4, 0), Code::FailedPrecondition, "NO_REPLICA"),
         (replica_move(0, 1, 2), Code::FailedPrecondition, "HAS_REPLICA"),
     ] {
-        let request = v1::MoveShardRequest { replica: Some(replica) };
+        let request = v1::MoveShardRequest { replica: Some(replica), ..Default::default() };
         let refusal = expect_refusal(async || cluster.move_shard(request).await).await;
         assert_error(&refusal, code, reason, false);
     }
@@ -592,7 +600,8 @@ async fn moves_that_would_lose_data_or_a_majority_are_refused() {
     stopped.server.shutdown().await;
     let store = &mut nodes.stores[0];
     let mut cluster = store.cluster.clone();
-    let request = v1::MoveShardRequest { replica: Some(replica_move(0, 3, 0)) };
+    let request =
+        v1::MoveShardRequest { replica: Some(replica_move(0, 3, 0)), ..Default::default() };
     let refusal = expect_refusal(async || cluster.move_shard(request).await).await;
     assert_error(&refusal, Code::FailedPrecondition, "NO_MAJORITY", false);
     assert!(refusal.message().contains("[2]"), "{}", refusal.message());
@@ -606,7 +615,8 @@ async fn the_last_replica_of_a_shard_is_not_removed() {
     let mut cluster = store.cluster.clone();
     // The second move names no node, so there is no replica to remove.
     for (from, reason) in [(1, "LAST_REPLICA"), (0, "INVALID")] {
-        let request = v1::MoveShardRequest { replica: Some(replica_move(0, from, 0)) };
+        let request =
+            v1::MoveShardRequest { replica: Some(replica_move(0, from, 0)), ..Default::default() };
         let refusal = expect_refusal(async || cluster.move_shard(request).await).await;
         assert_error(&refusal, Code::FailedPrecondition, reason, false);
     }

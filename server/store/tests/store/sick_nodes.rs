@@ -61,7 +61,7 @@ impl SickCluster {
     }
 
     async fn give_lead_to_first(&self) -> Result<(), tonic::Status> {
-        let request = v1::TransferLeaderRequest { shard: 0, to_node_id: 1 };
+        let request = v1::TransferLeaderRequest { shard: 0, to_node_id: 1, ..Default::default() };
         self.store(1).cluster.clone().transfer_leader(request).await.map(drop)
     }
 

@@ -66,7 +66,7 @@ async fn the_format_is_raised_only_when_every_node_reads_it() {
     nodes.assert_equal_replicas().await;
     assert_eq!(push_token(&mut nodes.stores[0]).await, short);
     let mut users = UserServiceClient::new(nodes.stores[0].channel.clone());
-    let revocation = v1::RevokeRequest { devices: vec![device("bob", 0)] };
+    let revocation = v1::RevokeRequest { devices: vec![device("bob", 0)], ..Default::default() };
     let refusal = users.revoke(revocation.clone()).await.unwrap_err();
     assert_error(&refusal, Code::FailedPrecondition, "FORMAT_TOO_OLD", false);
     assert!(refusal.message().contains("cluster upgrade"), "{refusal:?}");
@@ -93,7 +93,7 @@ async fn the_format_is_raised_only_when_every_node_reads_it() {
     let gateway = nodes.stores[0].register("one", register_request::Kind::Gateway).await;
     assert_eq!(claim_with_token(&mut nodes.stores[0], gateway, &long).await, "");
     let item = v1::release_request::Item { device: Some(device("bob", 1)), epoch: 0 };
-    let release = v1::ReleaseRequest { items: vec![item] };
+    let release = v1::ReleaseRequest { items: vec![item], ..Default::default() };
     // A node repeats neither of these two calls if a change of leaders has lost the answer.
     let mut sessions = nodes.stores[0].sessions.clone();
     wait_until("the session is released", async || {

@@ -30,7 +30,7 @@ async fn next_event(
 
 async fn release(store: &mut TestStore, device: DeviceRef, epoch: u64) {
     let items = vec![release_request::Item { device: Some(device), epoch }];
-    store.sessions.release(v1::ReleaseRequest { items }).await.unwrap();
+    store.sessions.release(v1::ReleaseRequest { items, ..Default::default() }).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -65,6 +65,7 @@ impl KeysOfBob {
         let request = RemoveDeviceRequest {
             device: Some(DeviceRef { user: "bob".into(), device }),
             device_list: Some(DeviceList { version, signed, previous_version }),
+            ..Default::default()
         };
         Ok(self.runtime.block_on(self.client.remove_device(request))?.status())
     }

@@ -122,7 +122,11 @@ impl Account {
                 let user = self.user().to_vec().into();
                 let device = device.into();
                 let device = Some(DeviceRef { user, device });
-                Request::Remove(v1::RemoveDeviceRequest { device, device_list })
+                Request::Remove(v1::RemoveDeviceRequest {
+                    device,
+                    device_list,
+                    ..Default::default()
+                })
             }
             None => Request::Publish(v1::PublishKeysRequest { device_list, ..<_>::default() }),
         };

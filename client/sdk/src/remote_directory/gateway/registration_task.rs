@@ -5,14 +5,14 @@ use std::{convert::Infallible, sync::Arc, time::Duration};
 use futures::{StreamExt as _, stream};
 use switchboard_api::v1::{GatewayEvent, WatchGatewayEventsRequest, gateway_event::Kind};
 use switchboard_engine::{
-    DirectoryError,
+    DirectoryError, Session,
     directory::{
         ConnectionEnd,
         backend::{ConnectionSignal, ConnectionTable, GatewayBackend as _, SessionChange},
     },
 };
 use switchboard_transport::{for_each_response, open_stream};
-use switchboard_wire::decode_session;
+use switchboard_wire::{decode_session, encode_device};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, sleep_until, timeout_at},
@@ -20,7 +20,7 @@ use tokio::{
 use tonic::{Status, Streaming};
 
 use super::{Incarnation, RemoteGateway};
-use crate::{Lease, Registration, nodes::NodeClient};
+use crate::{Lease, Registration, nodes::NodeClient, session_calls::ClaimId};
 
 /// Sessions that a gateway of the directory looks up at a time, after a gap in its events.
 const SESSION_CHECKS_IN_FLIGHT_MAX: usize = 1_024;
@@ -163,17 +163,17 @@ async fn check_session(gateway: &RemoteGateway, signal: Arc<ConnectionSignal>) {
     }
 }
 
-/// At a leader of release 0.5.0, a slow attempt of a claim can arrive after its repeat, and so replace
-/// its own connection.
+/// Before store format 10, a slow attempt of a claim can arrive after its repeat, and so replace its own
+/// connection.
 fn release_late_claim(gateway: &RemoteGateway, signal: &ConnectionSignal) {
     if signal.end_reason() == Some(ConnectionEnd::Replaced)
-        && let Some(own) = signal.session()
+        && let Some(Session { device, gateway_id, incarnation, connection_id, .. }) =
+            signal.session()
     {
-        let calls = gateway.store.calls_for(&own.device.user);
-        let connection = (own.gateway_id, own.incarnation, own.connection_id);
-        gateway.store.spawn(async move {
-            calls.release_unknown_session(&own.device.user, connection).await
-        });
+        let calls = gateway.store.calls_for(&device.user);
+        let claim =
+            ClaimId { device: encode_device(device), gateway_id, incarnation, connection_id };
+        gateway.store.spawn(async move { calls.release_unknown_session(&claim).await });
     }
 }
 

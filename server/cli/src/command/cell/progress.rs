@@ -3,10 +3,11 @@
 use std::time::{Duration, Instant};
 
 use switchboard_api::v1::change_cells_request::{Add, Change, Move, Remove, Resume};
-use switchboard_api::v1::{CellMove, ListCellsResponse, cell_status::State};
+use switchboard_api::v1::{CellMove, ChangeCellsRequest, ListCellsResponse, cell_status::State};
 use switchboard_output::CommandError;
 use switchboard_process::telemetry;
 use switchboard_sdk::{Client, Error};
+use switchboard_transport::new_request_number;
 
 use super::{describe_forced_removal, describe_forced_resume};
 use crate::command::confirmation::begin_move;
@@ -100,17 +101,21 @@ impl CellOperation {
     /// Returns the shards that start empty.
     async fn request(&mut self) -> Result<Vec<u32>, Error> {
         let mut heard_at = Instant::now();
+        let mut request_id = new_request_number();
         loop {
             let call = |refuse_split| {
                 let mut change = self.change.clone();
                 if let Change::BeginMove(request) = &mut change {
                     request.refuse_split = refuse_split;
                 }
-                self.client.change_cells(change)
+                self.client
+                    .change_cells_with(ChangeCellsRequest { change: Some(change), request_id })
             };
             let message = match begin_move(call).await {
                 Err(Error::Rejected { reason, message }) if reason == "CELL_BUSY" => {
                     heard_at = Instant::now();
+                    // The store remembers the refusal under the old id.
+                    request_id = new_request_number();
                     message
                 }
                 Err(Error::Retryable { message, .. }) if heard_at.elapsed() < CALL_TIMEOUT => {

@@ -154,6 +154,7 @@ pub(super) async fn execute_moves(
                 refuse_split,
                 force,
                 rebalance: false,
+                ..Default::default()
             })
         })
         .await?;

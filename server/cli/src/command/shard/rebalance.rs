@@ -152,6 +152,7 @@ async fn request_rebalance(
         refuse_split: true,
         force,
         rebalance: true,
+        ..Default::default()
     };
     match client.apply_plan(request).await {
         Err(Error::Rejected { reason, .. }) if reason == "PLACEMENT_MOVED_ON" => Ok(()),

@@ -51,7 +51,12 @@ impl ShardSplitArgs {
         let first = match self.to {
             Some(to) => {
                 client
-                    .begin_split(BeginSplitRequest { to, dry_run: self.dry_run, force: self.force })
+                    .begin_split(BeginSplitRequest {
+                        to,
+                        dry_run: self.dry_run,
+                        force: self.force,
+                        ..Default::default()
+                    })
                     .await?
             }
             None if self.abort => client.abort_split().await?,

@@ -98,8 +98,11 @@ impl UserRemoveReportArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let reporter = format_user(&self.reporter);
         let id = self.id.to_string();
-        let request =
-            RemoveReportRequest { reporter: self.reporter, id: self.id.as_bytes().to_vec().into() };
+        let request = RemoveReportRequest {
+            reporter: self.reporter,
+            id: self.id.as_bytes().to_vec().into(),
+            ..Default::default()
+        };
         check_status(self.store.connect().await?.remove_report(request).await?.status())?;
         let text = format!("{reporter} has no report {id} any more");
         output.print(&object! { reporter, id }, |_| text)

@@ -1,20 +1,23 @@
-//! Ends sessions, and removes devices and push tokens.
+//! Ends sessions, cancels claims, and removes devices and push tokens.
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use switchboard_api::{
     v1::{self, ItemStatus},
     validate,
 };
 use switchboard_engine::{
-    Command, DeviceId, ForgetPushToken, FormatFeature, Release, Reply, Unregister,
+    CancelClaim, Command, CommandStatus, DeviceId, ForgetPushToken, FormatFeature, Release, Reply,
+    Unregister,
 };
 use switchboard_wire::decode_device;
 use tonic::Status;
 
 use super::Sessions;
 use crate::{
-    batch_items::{BatchRequest as _, divide_by_led_shard, propose_items, status_of},
+    batch_items::{BatchRequest as _, ItemReply, divide_by_led_shard, propose_items, status_of},
+    call_marks::CallMarker,
     errors,
 };
 
@@ -28,7 +31,7 @@ impl Sessions {
         waited: Duration,
     ) -> Result<v1::ReleaseResponse, Status> {
         let commands = request.items.into_iter().map(build_release).collect();
-        let statuses = self.propose_removals(commands, waited).await?;
+        let statuses = self.propose_removals(commands, request.request_id, waited).await?;
         let results = statuses.into_iter().map(v1::ReleaseRequest::status_only_result).collect();
         Ok(v1::ReleaseResponse { results })
     }
@@ -40,42 +43,80 @@ impl Sessions {
         waited: Duration,
     ) -> Result<v1::UnregisterResponse, Status> {
         let commands = request.items.into_iter().map(build_unregister).collect();
-        let statuses = self.propose_removals(commands, waited).await?;
+        let statuses = self.propose_removals(commands, request.request_id, waited).await?;
         let results = statuses.into_iter().map(v1::UnregisterRequest::status_only_result).collect();
         Ok(v1::UnregisterResponse { results })
     }
 
-    async fn propose_removals(
+    /// Answers `ClaimService.Cancel`.
+    pub(crate) async fn cancel_claims(
         &self,
-        mut commands: Vec<RemovalCommand>,
-        waited: Duration,
-    ) -> Result<Vec<ItemStatus>, Status> {
-        if !waited.is_zero() {
-            self.protect_later_logins(&mut commands, waited).await?;
-        }
-        let status = |reply| match reply {
-            Ok(Reply::Released(released)) => errors::item_status(released.status),
-            Ok(Reply::Unregistered(unregistered)) => errors::item_status(unregistered.status),
-            other => status_of(&other),
+        request: v1::CancelClaimRequest,
+    ) -> Result<v1::CancelClaimResponse, Status> {
+        // The node that the client has called may belong to another cell.
+        self.check_cancelling_possible()?;
+        let v1::CancelClaimRequest { items, gateway_id, incarnation } = request;
+        // The sessions of an ended incarnation are hidden, and its claims are refused.
+        let has_ended = self.replicas.has_ended(gateway_id, incarnation);
+        let command = |item: v1::cancel_claim_request::Item| {
+            validate::device("device", item.device.as_ref()).map_err(|fault| fault.status())?;
+            if has_ended {
+                return Err(ItemStatus::Ok);
+            }
+            let device = decode_device(item.device);
+            let cancel = CancelClaim::new(device, gateway_id, incarnation, item.connection_id);
+            Ok(Command::CancelClaim(cancel))
         };
-        propose_items(&self.replicas, commands, |command| command, status).await
+        let result = |reply| v1::CancelClaimRequest::status_only_result(status_of_removal(&reply));
+        let results = propose_items(&self.replicas, items, command, result).await?;
+        Ok(v1::CancelClaimResponse { results })
     }
 
-    /// Refuses the commands whose devices have logged in within `waited`. So a held call ends no later
-    /// session.
+    pub(crate) fn check_cancelling_possible(&self) -> Result<(), Status> {
+        self.replicas.require(FormatFeature::CallMarks, "cancelling a claim")
+    }
+
+    async fn propose_removals(
+        &self,
+        commands: Vec<RemovalCommand>,
+        request_id: Bytes,
+        waited: Duration,
+    ) -> Result<Vec<ItemStatus>, Status> {
+        let refusals = self.protect_later_logins(&commands, waited).await?;
+        let mut marker = CallMarker::new(&self.replicas, request_id);
+        let mark = |(command, refusal): (RemovalCommand, _)| {
+            // The epoch of a release protects later sessions already.
+            if unfenced_device(&command).is_none() {
+                return command;
+            }
+            match refusal {
+                None => Ok(marker.mark(command?)),
+                Some(CommandStatus::Unavailable) => Err(ItemStatus::Unavailable),
+                Some(status) => marker.answer(command?, status),
+            }
+        };
+        let items = commands.into_iter().zip(refusals).collect();
+        propose_items(&self.replicas, items, mark, |reply| status_of_removal(&reply)).await
+    }
+
+    /// Returns a refusal for each command whose device has logged in within `waited`. So a held call ends
+    /// no later session.
     async fn protect_later_logins(
         &self,
-        commands: &mut [RemovalCommand],
+        commands: &[RemovalCommand],
         waited: Duration,
-    ) -> Result<(), Status> {
+    ) -> Result<Vec<Option<CommandStatus>>, Status> {
+        let mut refusals = vec![None; commands.len()];
+        if waited.is_zero() {
+            return Ok(refusals);
+        }
         let mut users = vec![&[][..]; commands.len()];
         let mut positions = Vec::new();
-        let mut refusals = vec![None; commands.len()];
         for (position, command) in commands.iter().enumerate() {
             let Some(device) = unfenced_device(command) else { continue };
             users[position] = &device.user;
             positions.push(position);
-            refusals[position] = Some(ItemStatus::Unavailable);
+            refusals[position] = Some(CommandStatus::Unavailable);
         }
         for led in divide_by_led_shard(&self.replicas, &users, &positions).await? {
             let called_at_ms = led.replica.date_now_ms().saturating_sub(waited.as_millis() as u64);
@@ -84,15 +125,10 @@ impl Sessions {
                 let Some(device) = unfenced_device(&commands[position]) else { continue };
                 let session = led.replica.shard().session(&device.user, device.device);
                 let is_overtaken = recent.has_login_after(device, session, called_at_ms);
-                refusals[position] = is_overtaken.then_some(ItemStatus::Fenced);
+                refusals[position] = is_overtaken.then_some(CommandStatus::Fenced);
             }
         }
-        for (command, refusal) in commands.iter_mut().zip(refusals) {
-            if let Some(status) = refusal {
-                *command = Err(status);
-            }
-        }
-        Ok(())
+        Ok(refusals)
     }
 
     /// Answers `SessionService.ForgetPushToken`.
@@ -101,6 +137,7 @@ impl Sessions {
         request: v1::ForgetPushTokenRequest,
     ) -> Result<v1::ForgetPushTokenResponse, Status> {
         let is_possible = self.replicas.supports(FormatFeature::PushTokens);
+        let mut marker = CallMarker::new(&self.replicas, request.request_id);
         let command = |item: v1::forget_push_token_request::Item| {
             validate::device("device", item.device.as_ref()).map_err(|fault| fault.status())?;
             validate::push_token(&item.push_token).map_err(|fault| fault.status())?;
@@ -109,12 +146,20 @@ impl Sessions {
             }
             let device = decode_device(item.device);
             let push_token = item.push_token.into();
-            Ok(Command::ForgetPushToken(ForgetPushToken { device, push_token }))
+            Ok(marker.mark(Command::ForgetPushToken(ForgetPushToken { device, push_token })))
         };
         let results = propose_items(&self.replicas, request.items, command, |reply| {
             v1::ForgetPushTokenRequest::status_only_result(status_of(&reply))
         });
         Ok(v1::ForgetPushTokenResponse { results: results.await? })
+    }
+}
+
+fn status_of_removal(reply: &ItemReply) -> ItemStatus {
+    match reply {
+        Ok(Reply::Released(released)) => errors::item_status(released.status),
+        Ok(Reply::Unregistered(unregistered)) => errors::item_status(unregistered.status),
+        other => status_of(other),
     }
 }
 

@@ -33,14 +33,14 @@ pub(crate) fn events_of(entry: &AppliedEntry) -> Vec<WatchResponse> {
     }
     let released = |session| session_event(Change::Released, convert::session_info(session));
     for (command, reply) in entry.items() {
-        match (command, reply) {
+        match (command.unmarked(), reply) {
             (
                 Command::Claim(claim) | Command::ClaimWithToken(ClaimWithToken { claim, .. }),
                 Reply::Claimed(claimed),
             ) if claimed.epoch > 0 => {
                 events.extend(claimed.replaced.clone().map(released));
                 let session = SessionInfo {
-                    device: Some(encode_device(claim.device)),
+                    device: Some(encode_device(claim.device.clone())),
                     gateway_id: claim.gateway_id,
                     incarnation: claim.incarnation,
                     connection_id: claim.connection_id,

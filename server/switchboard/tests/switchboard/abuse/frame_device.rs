@@ -235,8 +235,11 @@ impl FrameDevice {
             _ => None,
         });
         let device = Some(v1::DeviceRef { user: Bytes::new(), device });
-        let request =
-            Request::Remove(v1::RemoveDeviceRequest { device, device_list: device_list(version) });
+        let request = Request::Remove(v1::RemoveDeviceRequest {
+            device,
+            device_list: device_list(version),
+            ..Default::default()
+        });
         self.inbox.clear();
         self.write(client_frame::Frame::KeyRequest(KeyRequest { id: 1, request: Some(request) }));
         self.take(|frame| Some(frame.clone()))

@@ -1,0 +1,227 @@
+//! The marks of calls: which calls have taken effect lately, and with what result.
+//!
+//! TCP goes on sending the bytes of a closed socket, so an attempt of a call can arrive long after
+//! its repeat was answered. The first attempt in the log leaves a mark, and `apply` runs no other one.
+//! `repeats` has those rules; this file has the table.
+//!
+//! A mark names no user. So after a split both halves keep all marks until they expire.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use crate::{
+    CommandStatus, MarkId,
+    codec::{ByteReader, DecodeError},
+    limits::{MARK_LIFE_MS, MARKS_MAX},
+};
+
+/// A change during a snapshot copies one bucket.
+const BUCKETS: usize = 64;
+/// One entry forgets at most this many expired marks, so that it stays short.
+const EXPIRED_MARKS_PER_ENTRY: usize = 4_096;
+
+/// What a group remembers of one call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Mark {
+    /// The position of the command that has left the mark.
+    pub(crate) position: u64,
+    /// The log time of that command.
+    pub(crate) at_ms: u64,
+    pub(crate) status: CommandStatus,
+    /// The numbers in the reply. Their meaning depends on the command.
+    pub(crate) numbers: [u64; 2],
+}
+
+/// The marks by their ids. A clone is cheap, and is a snapshot.
+#[derive(Clone, Debug)]
+pub(crate) struct MarkBuckets([Arc<BTreeMap<MarkId, Mark>>; BUCKETS]);
+
+impl Default for MarkBuckets {
+    fn default() -> Self {
+        let empty = Arc::new(BTreeMap::new());
+        Self(std::array::from_fn(|_| empty.clone()))
+    }
+}
+
+impl MarkBuckets {
+    fn index_of(id: MarkId) -> usize {
+        usize::from(id.0[0]) % BUCKETS
+    }
+
+    fn get(&self, id: MarkId) -> Option<Mark> {
+        self.0[Self::index_of(id)].get(&id).copied()
+    }
+
+    fn bucket_mut(&mut self, id: MarkId) -> &mut BTreeMap<MarkId, Mark> {
+        Arc::make_mut(&mut self.0[Self::index_of(id)])
+    }
+
+    /// Passes each bucket that has marks to `write`. So a group without marks has the files and the
+    /// hash of format 9.
+    pub(crate) fn encode<E>(&self, mut write: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+        let mut out = BytesMut::new();
+        for bucket in self.0.iter().filter(|bucket| !bucket.is_empty()) {
+            out.clear();
+            for (id, mark) in bucket.iter() {
+                out.put_slice(&id.0);
+                out.put_u64_le(mark.position);
+                out.put_u64_le(mark.at_ms);
+                out.put_u8(mark.status.to_u8());
+                out.put_u64_le(mark.numbers[0]);
+                out.put_u64_le(mark.numbers[1]);
+            }
+            write(&out)?;
+        }
+        Ok(())
+    }
+
+    /// Adds the marks of one encoded bucket. No position may be above `last_position`.
+    pub(crate) fn decode(&mut self, part: Bytes, last_position: u64) -> Result<(), DecodeError> {
+        let mut reader = ByteReader::new(part);
+        while reader.remaining() > 0 {
+            let at = reader.offset();
+            let id = MarkId(reader.array()?);
+            let mark = Mark {
+                position: reader.u64()?,
+                at_ms: reader.u64()?,
+                status: CommandStatus::decode(&mut reader)?,
+                numbers: [reader.u64()?, reader.u64()?],
+            };
+            if mark.position > last_position || self.bucket_mut(id).insert(id, mark).is_some() {
+                return Err(DecodeError::Range { what: "mark", at });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The marks of one group.
+#[derive(Debug, Default)]
+pub(crate) struct CallMarks {
+    by_id: MarkBuckets,
+    /// Oldest first.
+    by_age: VecDeque<MarkId>,
+}
+
+impl CallMarks {
+    pub(crate) fn new(by_id: MarkBuckets) -> Self {
+        let marks = by_id.0.iter().flat_map(|bucket| bucket.iter());
+        let mut by_position = Vec::from_iter(marks.map(|(id, mark)| (mark.position, *id)));
+        by_position.sort_unstable();
+        let by_age = by_position.into_iter().map(|(_, id)| id).collect();
+        Self { by_id, by_age }
+    }
+
+    pub(crate) fn snapshot(&self) -> MarkBuckets {
+        self.by_id.clone()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.by_age.is_empty()
+    }
+
+    pub(crate) fn get(&self, id: MarkId) -> Option<Mark> {
+        self.by_id.get(id)
+    }
+
+    /// The id must have no mark.
+    pub(crate) fn insert(&mut self, id: MarkId, mark: Mark) {
+        if self.by_age.len() >= MARKS_MAX {
+            self.forget_oldest();
+        }
+        self.by_id.bucket_mut(id).insert(id, mark);
+        self.by_age.push_back(id);
+    }
+
+    pub(crate) fn forget_expired(&mut self, now_ms: u64) {
+        for _ in 0..EXPIRED_MARKS_PER_ENTRY {
+            let Some(oldest) = self.by_age.front().and_then(|id| self.get(*id)) else { return };
+            if oldest.at_ms.saturating_add(MARK_LIFE_MS) > now_ms {
+                return;
+            }
+            self.forget_oldest();
+        }
+    }
+
+    fn forget_oldest(&mut self) {
+        let Some(id) = self.by_age.pop_front() else { return };
+        self.by_id.bucket_mut(id).remove(&id);
+        if self.by_age.len() < self.by_age.capacity() / 8 {
+            self.by_age.shrink_to(2 * self.by_age.len());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use super::*;
+    use crate::Command;
+
+    fn id(number: u64) -> MarkId {
+        MarkId::of_call(&number.to_le_bytes(), &Command::Tick, 0)
+    }
+
+    fn marks_up_to(count: u64) -> CallMarks {
+        let mut marks = CallMarks::default();
+        for number in 1..=count {
+            let status = CommandStatus::Ok;
+            marks.insert(
+                id(number),
+                Mark { position: number, at_ms: number, status, numbers: [1, 2] },
+            );
+        }
+        marks
+    }
+
+    fn reload(marks: &CallMarks, last_position: u64) -> Result<CallMarks, DecodeError> {
+        let mut parts = Vec::new();
+        let Ok(()) = marks.snapshot().encode::<Infallible>(|part| {
+            parts.push(Bytes::copy_from_slice(part));
+            Ok(())
+        });
+        let mut buckets = MarkBuckets::default();
+        for part in parts {
+            buckets.decode(part, last_position)?;
+        }
+        Ok(CallMarks::new(buckets))
+    }
+
+    #[test]
+    fn reloaded_marks_expire_oldest_first() {
+        let mut marks = reload(&marks_up_to(300), 300).unwrap();
+        marks.forget_expired(MARK_LIFE_MS + 100);
+        for number in 1..=300 {
+            assert_eq!(marks.get(id(number)).is_some(), number > 100);
+        }
+        marks.forget_expired(MARK_LIFE_MS + 300);
+        assert!(marks.is_empty());
+        assert_eq!(marks.by_age.capacity(), 0);
+    }
+
+    #[test]
+    fn a_mark_after_the_last_entry_is_refused() {
+        assert!(reload(&marks_up_to(3), 2).is_err());
+    }
+
+    #[test]
+    fn a_snapshot_does_not_see_later_changes() {
+        let mut marks = marks_up_to(1);
+        let snapshot = marks.snapshot();
+        marks.forget_expired(MARK_LIFE_MS + 1);
+        assert!(snapshot.get(id(1)).is_some());
+    }
+
+    #[test]
+    fn a_full_table_forgets_its_oldest_mark() {
+        let marks = marks_up_to(MARKS_MAX as u64 + 1);
+        assert_eq!(marks.by_age.len(), MARKS_MAX);
+        assert!(marks.get(id(1)).is_none());
+        assert!(marks.get(id(2)).is_some());
+    }
+}

@@ -1,0 +1,175 @@
+//! Runs each marked call once, and answers its other attempts from its mark.
+//!
+//! | command | leaves a mark | is refused by a mark |
+//! |---|---|---|
+//! | `Marked` | yes | yes |
+//! | `Claim`, `ClaimWithToken` | no, so an ordinary login stores nothing more | yes |
+//! | `CancelClaim` | that of its claim | no |
+
+use super::{ApplyContext, ReplicatedState, marks::Mark};
+use crate::{
+    ALL_DEVICES, DeviceId,
+    command::{CancelClaim, Claim, Command, MarkId, MarkedCommand, Release},
+    planted,
+    reply::{ClaimReply, CommandStatus, ReleaseReply, Reply},
+};
+
+impl ReplicatedState {
+    pub(crate) fn find_mark(&self, id: MarkId) -> Option<Mark> {
+        self.marks.read().get(id)
+    }
+
+    /// `run` applies the command inside `marked`.
+    #[inline(never)]
+    pub(super) fn apply_marked(
+        &self,
+        context: &ApplyContext,
+        marked: &MarkedCommand,
+        run: &dyn Fn(&Command) -> Reply,
+    ) -> Reply {
+        let command = &*marked.command;
+        if planted::NO_MARKS.is_planted() && command.claim().is_none() && marked.answer.is_none() {
+            return run(command);
+        }
+        if let Some(mark) = self.find_mark(marked.id) {
+            return Reply::Repeat(Box::new(self.rebuild_reply(command, mark)));
+        }
+        let reply = if let Some(status) = marked.answer {
+            command.build_refusal(status)
+        } else if let Some(first) = command.claim().and_then(|it| self.answer_repeated_claim(it)) {
+            // The first attempt of a claim takes effect without a mark.
+            Reply::Repeat(Box::new(Reply::Claimed(first)))
+        } else {
+            run(command)
+        };
+        // After these two the caller tries again, and that attempt must run.
+        if !matches!(reply.status(), CommandStatus::Overloaded | CommandStatus::Unavailable) {
+            self.leave_mark(context, marked.id, reply.status(), numbers_of(&reply));
+        }
+        reply
+    }
+
+    fn leave_mark(
+        &self,
+        context: &ApplyContext,
+        id: MarkId,
+        status: CommandStatus,
+        numbers: [u64; 2],
+    ) {
+        let mut marks = self.marks.write();
+        if marks.get(id).is_none() {
+            let position = context.position.get();
+            marks.insert(id, Mark { position, at_ms: context.now_ms, status, numbers });
+        }
+    }
+
+    /// `run` applies the claim.
+    pub(super) fn claim_unless_marked(
+        &self,
+        claim: &Claim,
+        run: impl FnOnce() -> ClaimReply,
+    ) -> Reply {
+        match self.answer_marked_claim(claim) {
+            Some(first) => Reply::Repeat(Box::new(Reply::Claimed(first))),
+            None => Reply::Claimed(run()),
+        }
+    }
+
+    #[inline(never)]
+    pub(super) fn cancel_claim(
+        &self,
+        context: &ApplyContext,
+        command: &CancelClaim,
+    ) -> ReleaseReply {
+        if let Some(id) = command.mark_id() {
+            self.leave_mark(context, id, CommandStatus::Ok, [0, 0]);
+        }
+        let CancelClaim { device, gateway_id, incarnation, connection_id } = command;
+        let session = self.users.read(&device.user, |user| user.device(device.device)?.session());
+        if let Some(session) = session
+            && session.gateway_id == *gateway_id
+            && session.incarnation == *incarnation
+            && session.connection_id == *connection_id
+        {
+            let release = Release { device: device.clone(), epoch: session.epoch };
+            return self.sessions().release(context, &release);
+        }
+        ReleaseReply { status: CommandStatus::Ok, session: None }
+    }
+
+    /// The reply to a claim whose connection has the device's session already.
+    pub(crate) fn answer_repeated_claim(&self, claim: &Claim) -> Option<ClaimReply> {
+        self.logins().answer_repeated_claim(claim, &self.mailboxes())
+    }
+
+    /// The reply to a claim that must not run, because it was repeated or cancelled.
+    pub(crate) fn answer_marked_claim(&self, claim: &Claim) -> Option<ClaimReply> {
+        if self.marks.read().is_empty() {
+            return None;
+        }
+        let mark = self.find_mark(MarkId::of_claim(claim)?)?;
+        Some(self.rebuild_claim_reply(claim, mark))
+    }
+
+    fn rebuild_claim_reply(&self, claim: &Claim, mark: Mark) -> ClaimReply {
+        if mark.status != CommandStatus::Ok {
+            return ClaimReply::refused(mark.status);
+        }
+        let first = self.answer_repeated_claim(claim);
+        first.unwrap_or_else(|| ClaimReply::refused(CommandStatus::Duplicate))
+    }
+
+    /// The inverse of [`numbers_of`].
+    fn rebuild_reply(&self, command: &Command, mark: Mark) -> Reply {
+        if let Some(claim) = command.claim() {
+            return Reply::Claimed(self.rebuild_claim_reply(claim, mark));
+        }
+        let mut reply = command.build_refusal(mark.status);
+        if mark.status != CommandStatus::Ok {
+            return reply;
+        }
+        let [first, second] = mark.numbers;
+        // The caller of a revocation waits until the sessions that remain have ended.
+        let revoked_sessions =
+            |device| self.logins().sessions_claimed_before(device, mark.position);
+        match (command, &mut reply) {
+            (Command::Revoke(revoke), Reply::Revoked(reply)) => {
+                reply.revoked_at_ms = first;
+                reply.sessions = revoked_sessions(&revoke.device);
+            }
+            (Command::Erase(erase), Reply::Erased(reply)) => {
+                reply.devices = first as u32;
+                reply.messages = second;
+                reply.sessions = revoked_sessions(&DeviceId::new(erase.user.clone(), ALL_DEVICES));
+            }
+            (_, Reply::Unregistered(reply)) => reply.messages = first,
+            (_, Reply::Acked(reply)) => {
+                reply.ack_floor = first;
+                reply.removed = second as u32;
+            }
+            (_, Reply::Purged(reply)) => {
+                reply.messages = first;
+                reply.bytes = second;
+            }
+            (_, Reply::Registered(reply)) => {
+                reply.gateway_id = first as u32;
+                reply.incarnation = second;
+            }
+            _ => {}
+        }
+        reply
+    }
+}
+
+/// What a mark keeps of a reply, besides its status.
+fn numbers_of(reply: &Reply) -> [u64; 2] {
+    match reply {
+        Reply::Revoked(reply) => [reply.revoked_at_ms, 0],
+        Reply::Erased(reply) => [reply.devices.into(), reply.messages],
+        Reply::Unregistered(reply) => [reply.messages, 0],
+        Reply::Acked(reply) => [reply.ack_floor, reply.removed.into()],
+        Reply::Purged(reply) => [reply.messages, reply.bytes],
+        Reply::Registered(reply) => [reply.gateway_id.into(), reply.incarnation],
+        _ => [0, 0],
+    }
+}
