@@ -134,7 +134,7 @@ class Gateway:
             await asyncio.sleep(0.1)
 
     def release_stale(self, session: Any) -> None:
-        """Before store format 10, an attempt of a claim can arrive after its connection has ended."""
+        """Before store format 10, a late claim can get a session for a closed connection."""
         item = {"device": session.device, "epoch": session.epoch}
         release = asyncio.create_task(self.write("Session", "Release", item))
         self.releases.add(release)
