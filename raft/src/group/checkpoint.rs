@@ -19,6 +19,36 @@ use crate::openraft::snapshot::delete_files;
 use crate::openraft::types::TypeConfig;
 use crate::{planted_bugs, tasks};
 
+/// Checkpoints.
+impl Group {
+    /// Takes a checkpoint now and purges the log up to it. If other nodes have replicas, purges the
+    /// log only up to the previous checkpoint.
+    ///
+    /// Returns false if this failed. The error is logged, and the group continues.
+    pub async fn checkpoint(self: &Arc<Self>) -> bool {
+        take_checkpoint_and_purge(self, false).await.is_some()
+    }
+
+    /// Makes new replicas start from a snapshot, if they would otherwise replay more than
+    /// `replay_bytes_max` of log. A snapshot is sent at a bounded rate and installed off the event
+    /// loop, and lacks the messages that were acknowledged. If this fails, they get the log.
+    pub async fn limit_replay(self: &Arc<Self>, replay_bytes_max: u64) {
+        let log = self.log();
+        let id = self.id();
+        let state = log.group_state(id);
+        if state.purged.is_some() || log.retained_bytes(id) <= replay_bytes_max {
+            return;
+        }
+        if last_checkpoint(self).is_none() {
+            self.checkpoint().await;
+        }
+        // openraft sends a snapshot if any entry is missing. The others stay for lagging followers.
+        if let Some(at) = last_checkpoint(self) {
+            purge_log(self, at, state.first.and_then(|first| log.log_id_at(id, first))).await;
+        }
+    }
+}
+
 pub(crate) fn last_checkpoint(group: &Group) -> Option<LogId> {
     group.shard().checkpoint_meta().map(|checkpoint| checkpoint.at)
 }
@@ -109,11 +139,7 @@ pub(crate) fn rank_replica(group: &Group) -> ReplicaRank {
 
 /// Reports the checkpoint at `at` to openraft as a snapshot, and asks openraft to purge the log.
 /// Waits until both steps are done. Returns `None` unless all entries up to `upto` are purged.
-pub(super) fn purge_log(
-    group: &Group,
-    at: LogId,
-    upto: Option<LogId>,
-) -> BoxFuture<'_, Option<()>> {
+fn purge_log(group: &Group, at: LogId, upto: Option<LogId>) -> BoxFuture<'_, Option<()>> {
     Box::pin(async move {
         let raft = group.raft();
         raft.trigger().snapshot().await.ok()?;
