@@ -1,9 +1,15 @@
 //! The local database of a device: its keys, and all messages.
 //!
-//! It is an SQLite database in WAL mode, with the encrypted rows of `switchboard_core::store`.
+//! It is an SQLite database in WAL mode, with the encrypted rows of `switchboard_core::store`. This file
+//! opens it and runs its transactions.
 
+mod error;
+mod history;
+mod key;
 mod queued_files;
 mod rows;
+#[cfg(test)]
+mod tests;
 
 use std::{
     cell::Cell,
@@ -14,16 +20,15 @@ use std::{
 };
 
 use rows::create_tables;
-use rusqlite::{Connection, ErrorCode, OptionalExtension as _, ffi::SQLITE_IOERR_SHMSIZE};
-use sha2::{Digest as _, Sha256};
+use rusqlite::{Connection, OptionalExtension as _};
 use switchboard_core::{
-    Annotations, StoredRecord, StoredStateError,
-    messenger::{LocalMessage, MessageKey, MessageState},
-    store::{Cipher, Mark, Page, RecordRow, Store},
+    StoredRecord,
+    store::{Cipher, RecordRow, Store},
 };
-use thiserror::Error;
-use unicode_normalization::UnicodeNormalization as _;
 
+pub use error::DatabaseError;
+pub use history::{ConversationSummary, HistoryPage, Timeline, decompose};
+pub use key::DatabaseKey;
 pub(crate) use queued_files::FileDescription;
 pub(crate) use rows::{SqliteRows, complete};
 
@@ -177,224 +182,4 @@ impl Database {
         // Fails if SQLite has already rolled back, for example because the disk is full.
         let _ = self.connection.execute_batch("ROLLBACK");
     }
-
-    /// Received messages that were not shown, in the order of arrival.
-    ///
-    /// # Errors
-    /// See [`DatabaseError`].
-    pub fn unread(&self) -> Result<Vec<LocalMessage>, DatabaseError> {
-        // The index of unfinished messages in SQLite has this state too.
-        complete(self.store().unfinished(&[MessageState::Unread]))
-    }
-
-    /// Oldest first, with edits, deletions and other messages that no page has.
-    pub(crate) fn unsent(&self) -> Result<Vec<LocalMessage>, DatabaseError> {
-        complete(self.store().unfinished(&[MessageState::Waiting]))
-    }
-
-    /// The message with this key.
-    ///
-    /// # Errors
-    /// See [`DatabaseError`].
-    pub fn find(&self, key: &MessageKey) -> Result<Option<LocalMessage>, DatabaseError> {
-        complete(self.store().find(key))
-    }
-
-    /// The newest messages of a conversation, at most `count`. If `before` is the cursor of a page,
-    /// returns only messages that are older than that page.
-    ///
-    /// # Errors
-    /// See [`DatabaseError`].
-    pub fn page(
-        &self,
-        user: &[u8],
-        before: Option<i64>,
-        count: usize,
-    ) -> Result<HistoryPage, DatabaseError> {
-        self.timeline(user, before, count).map(|timeline| timeline.page)
-    }
-
-    /// Like [`Self::page`], with marks.
-    ///
-    /// # Errors
-    /// See [`DatabaseError`].
-    pub fn timeline(
-        &self,
-        user: &[u8],
-        before: Option<i64>,
-        count: usize,
-    ) -> Result<Timeline, DatabaseError> {
-        let before = before.map(|id| id.max(0).cast_unsigned());
-        let Page { messages, damaged, before, marks, annotations } =
-            complete(self.store().page(user, before, count))?;
-        let page = HistoryPage { messages, damaged, before: before.map(u64::cast_signed) };
-        Ok(Timeline { page, marks, annotations })
-    }
-
-    /// All conversations, the one with the newest message first.
-    ///
-    /// # Errors
-    /// See [`DatabaseError`].
-    pub fn conversations(&self) -> Result<Vec<ConversationSummary>, DatabaseError> {
-        let found = complete(self.store().conversations())?.into_iter();
-        Ok(found.map(|(newest, unread)| ConversationSummary { newest, unread }).collect())
-    }
-
-    /// The newest messages that contain a text, also in the name of their file; at most `count`,
-    /// newest first. Letter case and accents do not matter.
-    ///
-    /// # Errors
-    /// See [`DatabaseError`].
-    pub fn search(&self, text: &str, count: usize) -> Result<Vec<LocalMessage>, DatabaseError> {
-        complete(self.store().search(text, count, decompose))
-    }
-
-    /// The other users of the conversations whose names contain a text. Letter case and accents do
-    /// not matter.
-    ///
-    /// # Errors
-    /// See [`DatabaseError`].
-    pub fn search_contacts(&self, text: &str) -> Result<Vec<Vec<u8>>, DatabaseError> {
-        complete(self.store().search_contacts(text, decompose))
-    }
-}
-
-#[cfg(test)]
-mod tests;
-
-/// The key of a database. Keep it where the platform keeps secrets, and not beside the database.
-#[derive(Clone)]
-pub struct DatabaseKey([u8; 32]);
-
-impl std::fmt::Debug for DatabaseKey {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("DatabaseKey")
-    }
-}
-
-impl DatabaseKey {
-    /// Creates a random key.
-    #[must_use]
-    pub fn create() -> Self {
-        let [one, other] = [uuid::Uuid::new_v4(), uuid::Uuid::new_v4()];
-        // Two random ids have 244 random bits. The hash spreads them over the whole key.
-        let random = [one.into_bytes(), other.into_bytes()].concat();
-        Self(Sha256::digest(random).into())
-    }
-
-    /// Creates a key from 32 secret random bytes.
-    #[must_use]
-    pub fn from_bytes(bytes: [u8; 32]) -> Self {
-        Self(bytes)
-    }
-
-    /// The secret bytes, to be stored by the application.
-    #[must_use]
-    pub fn to_bytes(&self) -> [u8; 32] {
-        self.0
-    }
-}
-
-/// Why the database cannot be used.
-#[derive(Debug, Error)]
-pub enum DatabaseError {
-    /// The key is not the one with which the database was created.
-    #[error("wrong key: the database was created with another one")]
-    WrongKey,
-    /// The database was written by a newer release.
-    #[error("database version {found} is not supported: update this application")]
-    TooNew {
-        /// The version of the tables in the file.
-        found: i64,
-    },
-    /// The file is damaged. Messages at the server and on other devices are not affected.
-    #[error("the database is damaged: {reason}")]
-    Damaged {
-        /// What was found.
-        reason: String,
-    },
-    /// The disk is full. All acknowledged messages are stored.
-    #[error("no space is left on the disk")]
-    Full,
-    /// The file or its directory cannot be written.
-    #[error("the database is read-only: {reason}")]
-    ReadOnly {
-        /// The error of SQLite.
-        reason: String,
-    },
-    /// The file cannot be opened, read or written.
-    #[error("cannot access the file of the database: {reason}")]
-    Io {
-        /// The error of SQLite.
-        reason: String,
-    },
-    /// Any other error.
-    #[error("cannot use the database: {0}")]
-    Sqlite(rusqlite::Error),
-}
-
-impl From<StoredStateError> for DatabaseError {
-    fn from(error: StoredStateError) -> Self {
-        Self::Damaged { reason: error.to_string() }
-    }
-}
-
-impl From<rusqlite::Error> for DatabaseError {
-    fn from(error: rusqlite::Error) -> Self {
-        use ErrorCode::{
-            CannotOpen, DatabaseCorrupt, DiskFull, NotADatabase, PermissionDenied, ReadOnly,
-            SystemIoFailure,
-        };
-        let reason = error.to_string();
-        // On a full disk, opening fails when SQLite enlarges the index of its log.
-        let cannot_grow =
-            error.sqlite_error().is_some_and(|it| it.extended_code == SQLITE_IOERR_SHMSIZE);
-        match error.sqlite_error_code() {
-            Some(DiskFull) => Self::Full,
-            Some(SystemIoFailure) if cannot_grow => Self::Full,
-            Some(DatabaseCorrupt | NotADatabase) => Self::Damaged { reason },
-            Some(ReadOnly) => Self::ReadOnly { reason },
-            Some(CannotOpen | PermissionDenied | SystemIoFailure) => Self::Io { reason },
-            _ => Self::Sqlite(error),
-        }
-    }
-}
-
-/// Messages of a conversation, oldest first.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct HistoryPage {
-    /// The messages.
-    pub messages: Vec<LocalMessage>,
-    /// Number of further messages on this page that cannot be read, because the file is damaged.
-    pub damaged: usize,
-    /// The cursor to pass to [`Database::page`] for older messages. `None` if there are none.
-    pub before: Option<i64>,
-}
-
-/// A page, and the marks to show between its messages.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Timeline {
-    /// The messages.
-    pub page: HistoryPage,
-    /// Gaps and changes of keys, oldest first.
-    pub marks: Vec<Mark>,
-    /// One for each message of the page.
-    pub annotations: Vec<Annotations>,
-}
-
-/// A conversation, with its newest message.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ConversationSummary {
-    /// The newest message.
-    pub newest: LocalMessage,
-    /// Number of messages that were not shown.
-    pub unread: u64,
-}
-
-/// See [`switchboard_core::store::Decompose`].
-#[doc(hidden)]
-#[must_use]
-pub fn decompose(text: &str) -> String {
-    text.nfkd().flat_map(char::to_lowercase).collect()
 }
