@@ -110,7 +110,8 @@ impl Connector {
     /// Connects now, also after the device was replaced or refused.
     pub fn start(&mut self) {
         if matches!(self.phase, Phase::Stopped) {
-            (self.phase, self.refused_tokens) = (Phase::Paused, 0);
+            self.phase = Phase::Paused;
+            self.refused_tokens = 0;
         }
         self.retry_now();
     }
@@ -123,7 +124,8 @@ impl Connector {
             self.phase = Phase::Paused;
         }
         if matches!(self.phase, Phase::Paused) {
-            (self.deadline, self.failures) = (Duration::ZERO, 0);
+            self.deadline = Duration::ZERO;
+            self.failures = 0;
         }
     }
 
@@ -371,12 +373,14 @@ impl Connector {
     /// Drops the socket, without an event for the application.
     fn pause(&mut self, pause: Duration, now: Now) {
         self.commands = VecDeque::from([Command::Abort]);
-        (self.phase, self.deadline) = (Phase::Paused, now.elapsed.saturating_add(pause));
+        self.phase = Phase::Paused;
+        self.deadline = now.elapsed.saturating_add(pause);
     }
 
     fn repeat_login(&mut self) {
         self.commands.extend([send(Frame::Goodbye(Goodbye {})), Command::Close]);
-        (self.phase, self.deadline) = (Phase::Paused, Duration::ZERO);
+        self.phase = Phase::Paused;
+        self.deadline = Duration::ZERO;
     }
 
     fn go_online(&mut self, protocol: &mut DeviceProtocol, welcome: Welcome, now: Now) {

@@ -76,7 +76,7 @@ pub struct Runtime {
     /// logged in for the first time at once. The connector replaces such a connection.
     has_wrong_number: bool,
     /// The state at the start of a transaction, until it has committed.
-    undo: Option<(HeldMessages, bool)>,
+    undo: Option<UndoPoint>,
     /// The time of the current transaction, Unix milliseconds.
     now_ms: u64,
     /// The last value of each changed record. They are written at the end, because every message of
@@ -87,6 +87,13 @@ pub struct Runtime {
     deferred_actions: Vec<Action>,
     /// The events about withheld messages that the transaction in [`Self::open`] has released.
     deferred_events: Vec<RuntimeEvent>,
+}
+
+/// What a failed transaction must restore, and cannot read from the database.
+#[derive(Clone, Debug)]
+struct UndoPoint {
+    held: HeldMessages,
+    was_draining: bool,
 }
 
 impl Runtime {
@@ -191,15 +198,18 @@ impl Runtime {
         now_ms: u64,
     ) -> Result<Vec<Result<CallOutput, CallError>>, R::Error> {
         self.inputs.extend(inputs);
-        (self.now_ms, self.records, self.effects) = (now_ms, Vec::new(), Effects::default());
+        self.now_ms = now_ms;
+        self.records = Vec::new();
+        self.effects = Effects::default();
         let failed = self.undo.clone();
         self.mark_undo_point();
         let is_reloaded = is_changed || failed.is_some();
         if is_reloaded {
             let records = store.records().await?;
             let unfinished = store.unfinished(&RESTORED_STATES).await?;
-            if let Some((held, was_draining)) = failed {
-                (self.is_draining, self.settings_repairs) = (was_draining, <_>::default());
+            if let Some(UndoPoint { held, was_draining }) = failed {
+                self.is_draining = was_draining;
+                self.settings_repairs = <_>::default();
                 self.messenger.reload(records, unfinished, held)?;
             } else if R::IS_SHARED {
                 self.messenger.refresh(records, &unfinished)?;
@@ -266,7 +276,10 @@ impl Runtime {
     }
 
     fn mark_undo_point(&mut self) {
-        self.undo.get_or_insert_with(|| (self.messenger.held_messages().clone(), self.is_draining));
+        self.undo.get_or_insert_with(|| UndoPoint {
+            held: self.messenger.held_messages().clone(),
+            was_draining: self.is_draining,
+        });
     }
 
     /// Stores the changes of an output, and of the outputs that follow from it.
@@ -434,7 +447,8 @@ impl Runtime {
             Event::Online { server_time_ms, epoch, .. } => {
                 let output = messenger.compare_clocks(server_time_ms, now_ms);
                 self.store_output(store, output).await?;
-                (self.is_draining, self.settings_repairs) = (false, <_>::default());
+                self.is_draining = false;
+                self.settings_repairs = <_>::default();
                 self.messenger.logged_in(login, epoch, now_ms)
             }
             Event::Offline { .. } => {

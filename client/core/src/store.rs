@@ -217,7 +217,8 @@ impl<'a, R: Rows> Store<'a, R> {
         refusal: Option<String>,
     ) -> Result<bool, R::Error> {
         let Some((id, mut stored)) = self.find_stored(key).await? else { return Ok(false) };
-        (stored.message.state, stored.message.refusal) = (state, refusal);
+        stored.message.state = state;
+        stored.message.refusal = refusal;
         self.put(id, &stored).await.map(|()| true)
     }
 

@@ -92,9 +92,11 @@ pub fn remove_metadata(file: Vec<u8>) -> Result<Vec<u8>, JsError> {
 fn to_attachment(value: &JsValue) -> Attachment {
     let mut file = Attachment::default();
     let number = |name| to_number(&field(value, name)).unwrap_or(0);
-    (file.name, file.media_type) = (text_field(value, "name"), text_field(value, "mediaType"));
-    (file.bytes, file.width, file.height) =
-        (number("bytes"), number("width") as u32, number("height") as u32);
+    file.name = text_field(value, "name");
+    file.media_type = text_field(value, "mediaType");
+    file.bytes = number("bytes");
+    file.width = number("width") as u32;
+    file.height = number("height") as u32;
     file.thumbnail = bytes_field(value, "thumbnail");
     file.parse_reference(&text_field(value, "reference"));
     file.digest = parse_hex(&text_field(value, "sha256")).unwrap_or_default();

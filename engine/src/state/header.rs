@@ -173,8 +173,8 @@ impl GroupHeader {
         let membership = Bytes::copy_from_slice(&reader.bytes(len)?);
         header.membership = membership_at.map(|at| (at, membership));
         if has_range {
-            (header.range, header.hand_over) =
-                (ShardRange::decode(reader)?, decode_hand_over(reader)?);
+            header.range = ShardRange::decode(reader)?;
+            header.hand_over = decode_hand_over(reader)?;
             if let Some(sealed) = header.hand_over.filter(|it| it.phase == HandOverPhase::Sealed) {
                 header.range = sealed.range_after_seal(header.group);
             }

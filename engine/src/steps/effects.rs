@@ -147,8 +147,8 @@ impl PendingEffects {
         })
     }
 
-    /// Lets the checks of the values that expire by `time_ms` also hold once those are gone. That excludes
-    /// values that the step has changed, because an expired value must not come back.
+    /// If a value expires by `time_ms`, its check also passes when the value is gone. Values that the step
+    /// has changed are excluded, because an expired value must not come back.
     pub fn allow_expiry_until(&mut self, time_ms: u64) {
         for index in 0..self.reads.len() {
             let read = &self.reads[index];

@@ -205,7 +205,8 @@ impl<'a> CellEditor<'a> {
                     )));
                 }
                 let mut moving = CellMove::default();
-                (moving.partner, moving.successor) = (partner, next_group(map, range)?);
+                moving.partner = partner;
+                moving.successor = next_group(map, range)?;
                 map.departure = Some(moving);
                 Ok(())
             })
@@ -234,7 +235,8 @@ impl<'a> CellEditor<'a> {
 
 fn new_cell(name: String, device_urls: Vec<String>) -> CellInfo {
     let mut cell = CellInfo::default();
-    (cell.name, cell.device_urls) = (name, device_urls);
+    cell.name = name;
+    cell.device_urls = device_urls;
     cell
 }
 

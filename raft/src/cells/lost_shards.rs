@@ -259,7 +259,9 @@ fn list_lost(
 
 fn take_next_version(draft: &mut MapDraft<'_>, range: ShardRange, group: Option<GroupId>) {
     let owner = &mut draft.map.shards[range.shard() as usize];
-    (owner.cell, owner.version, owner.group) = (draft.map.own, owner.version + 1, group);
+    owner.cell = draft.map.own;
+    owner.version += 1;
+    owner.group = group;
 }
 
 /// Ends the move that `report` waits for, whose old owner was lost. If the seal has not come, it never

@@ -139,7 +139,8 @@ impl CellReporter {
         if !report.map.is_decided(arrival.successor) && replicas.iter().any(|(_, it)| it.is_done) {
             // The seal proves the decision, which may have been lost with the old owner.
             let owner = &mut report.map.shards[arrival.range().shard() as usize];
-            (owner.cell, owner.version) = (report.map.own, arrival.version());
+            owner.cell = report.map.own;
+            owner.version = arrival.version();
         }
         if replicas.iter().any(|(_, it)| it.has_taken_over) {
             report.arrival = ArrivalStage::TakenOver;

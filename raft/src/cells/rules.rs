@@ -145,7 +145,8 @@ impl MapDraft<'_> {
     pub(super) fn set_owner(&mut self, range: ShardRange, cell: CellId, version: u32) {
         let parts = self.map.shards.len() / range.shards() as usize;
         for owner in &mut self.map.shards[range.shard() as usize * parts..][..parts] {
-            (owner.cell, owner.version) = (cell, version);
+            owner.cell = cell;
+            owner.version = version;
         }
     }
 
@@ -196,7 +197,8 @@ impl MapDraft<'_> {
             map.arrival.is_none() && meta.split().is_none() && meta.is_placement_settled();
         if is_free && map.phase == CellPhase::Serving && !nodes.is_empty() {
             (map.shards[shard].group, moving.partner) = (Some(moving.successor), theirs.own);
-            (map.arrival, self.nodes) = (Some(moving), nodes);
+            map.arrival = Some(moving);
+            self.nodes = nodes;
         }
     }
 
@@ -291,7 +293,8 @@ mod tests {
 
     fn map_of(own: CellId, owners: &[(CellId, u32)]) -> CellMap {
         let mut map = CellMap::default();
-        (map.own, map.cells) = (own, vec![CellInfo::default(); 3]);
+        map.own = own;
+        map.cells = vec![CellInfo::default(); 3];
         for told in owners {
             let mut owner = ShardOwner::default();
             (owner.cell, owner.version) = *told;
@@ -321,11 +324,13 @@ mod tests {
     #[test]
     fn a_move_ends_although_the_partner_has_given_half_of_the_shard_to_a_third_cell() {
         let mut moving = CellMove::default();
-        (moving.successor, moving.partner) = (ShardRange::ALL.group_at_version(1).unwrap(), 1);
+        moving.successor = ShardRange::ALL.group_at_version(1).unwrap();
+        moving.partner = 1;
         let mut taker = map_of(0, &[(1, 0)]);
         let mut giver = map_of(0, &[(1, 1)]);
         (taker.shards[0].group, giver.shards[0].group) = (Some(moving.successor), Some(1));
-        (taker.arrival, giver.departure) = (Some(moving.clone()), Some(moving));
+        taker.arrival = Some(moving.clone());
+        giver.departure = Some(moving);
         let report = CellReport { map: map_of(1, &[(2, 2), (1, 1)]), ..CellReport::default() };
         for map in [taker, giver] {
             let mut draft = MapDraft { meta: &MetaState::default(), map, nodes: Vec::new() };

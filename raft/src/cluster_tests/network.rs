@@ -178,7 +178,8 @@ impl TestNetwork {
     /// Delays requests to a node until [`Self::end_delay`].
     pub(super) fn delay_requests_to(&self, id: NodeId) {
         let mut state = self.0.lock();
-        (state.delayed, state.empty_append_index) = (Some(id), 0);
+        state.delayed = Some(id);
+        state.empty_append_index = 0;
     }
 
     pub(super) fn end_delay(&self) {

@@ -83,7 +83,8 @@ impl<'a> ShardArrival<'a> {
             let size = response.u64()?;
             if *origin.get_or_insert((self.turn, index, size)) != (self.turn, index, size) {
                 // The snapshots of two replicas differ in their bytes.
-                (partial, origin) = (installer.snapshots().create_partial()?, None);
+                partial = installer.snapshots().create_partial()?;
+                origin = None;
                 continue;
             }
             installer.check_room(size.saturating_mul(2).saturating_sub(partial.bytes()))?;

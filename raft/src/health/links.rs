@@ -65,7 +65,8 @@ impl PeerLinks {
     ) {
         self.note_failure(peer, now);
         if let Some(link) = self.peers.get_mut(&peer) {
-            (link.answered_at, link.report) = (now, report.map(Arc::new));
+            link.answered_at = now;
+            link.report = report.map(Arc::new);
         }
     }
 

@@ -145,7 +145,8 @@ impl CatchUps {
 
     pub(super) fn note_export(&self, node: NodeId, progress: Arc<FileProgress>) {
         if let Some(catch_up) = self.0.lock().get_mut(&node) {
-            (catch_up.phase, catch_up.progress) = (CatchUpPhase::Export, progress);
+            catch_up.phase = CatchUpPhase::Export;
+            catch_up.progress = progress;
         }
     }
 
@@ -153,7 +154,8 @@ impl CatchUps {
     pub(super) fn note_transfer(&self, node: NodeId, file: &SnapshotFile) -> Option<SnapshotFile> {
         let mut followers = self.0.lock();
         let catch_up = followers.get_mut(&node)?;
-        (catch_up.phase, catch_up.progress) = (CatchUpPhase::Transfer, file.progress().clone());
+        catch_up.phase = CatchUpPhase::Transfer;
+        catch_up.progress = file.progress().clone();
         catch_up.unsent.replace(file.clone())
     }
 

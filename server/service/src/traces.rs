@@ -304,7 +304,8 @@ impl SpanSink {
     fn admit(&self, now: Instant) -> bool {
         let (began_at, spans) = &mut *self.second.lock();
         if now.saturating_duration_since(*began_at) >= Duration::from_secs(1) {
-            (*began_at, *spans) = (now, 0);
+            *began_at = now;
+            *spans = 0;
         }
         *spans = spans.saturating_add(1);
         *spans <= self.spans_per_second_max

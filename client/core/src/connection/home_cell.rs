@@ -57,7 +57,8 @@ impl HomeCell {
         let choose = |count: usize| (random * count as f64) as usize;
         self.position = alike().nth(choose(alike().count())).unwrap_or(choose(urls.len()));
         self.attempts_left = urls.len().min(HOME_ATTEMPTS_MAX);
-        (self.urls, self.is_known) = (urls, true);
+        self.urls = urls;
+        self.is_known = true;
         self.redirects += 1;
     }
 
@@ -92,7 +93,8 @@ impl HomeCell {
             *self = Self::default();
         } else {
             self.attempts_left = self.urls.len().min(HOME_ATTEMPTS_MAX);
-            (self.retry_at, self.failed_retries) = (None, 0);
+            self.retry_at = None;
+            self.failed_retries = 0;
         }
         self.redirects = 0;
     }

@@ -38,7 +38,8 @@ impl Keepalive {
     }
 
     pub(super) fn receive(&mut self, now: Duration) {
-        (self.last_frame_at, self.unanswered_ping_at) = (now, None);
+        self.last_frame_at = now;
+        self.unanswered_ping_at = None;
     }
 
     /// Browsers delay the timers of hidden pages, so silence counts only after a ping.

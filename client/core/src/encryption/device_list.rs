@@ -76,7 +76,8 @@ impl DeviceList {
         replaced_keys: Vec<KeyPrefix>,
     ) -> SignedDeviceList {
         let mut content = ListContent::default();
-        (content.user, content.version) = (self.user.clone(), self.version);
+        content.user = self.user.clone();
+        content.version = self.version;
         content.replaced_keys = replaced_keys;
         for device in &self.devices {
             let mut listed = ListedDevice::default();

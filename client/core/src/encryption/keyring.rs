@@ -107,8 +107,9 @@ impl Keyring {
 
     /// Gives a number to a device that was created with the number 0.
     pub(crate) fn set_device(&mut self, device: u16) {
-        (self.device, self.signal_cipher, self.is_account_changed) =
-            (device, OnceLock::new(), true);
+        self.device = device;
+        self.signal_cipher = OnceLock::new();
+        self.is_account_changed = true;
     }
 
     /// Creates keys to publish, at most [`ONE_TIME_KEYS_MAX`]. Beyond [`ONE_TIME_KEYS_KEPT_MAX`],

@@ -83,18 +83,22 @@ impl AccessState {
 
     /// Replaces the stored part, and keeps what the gateway has announced.
     pub(crate) fn refresh(&mut self, loaded: Self) {
-        (self.stored, self.list) = (loaded.stored, loaded.list);
-        (self.answered_request, self.is_sharing) = (0, false);
+        self.stored = loaded.stored;
+        self.list = loaded.list;
+        self.answered_request = 0;
+        self.is_sharing = false;
     }
 
     pub(crate) fn log_in(&mut self, version: u64) {
-        (self.announced, self.is_from_login) = (version, true);
+        self.announced = version;
+        self.is_from_login = true;
         // Servers that keep no lists name the version 0 too, and may never answer.
         self.is_behind = ![0, self.stored.confirmed.version].contains(&version);
     }
 
     pub(crate) fn announce(&mut self, version: u64) {
-        (self.announced, self.is_from_login) = (version, false);
+        self.announced = version;
+        self.is_from_login = false;
     }
 
     pub(crate) fn list(&self) -> &AccessList {
@@ -212,7 +216,8 @@ impl AccessState {
         if self.announced == reading.announced {
             self.announced = self.stored.confirmed.version;
         }
-        (self.is_behind, self.answered_request) = (false, reading.first_request);
+        self.is_behind = false;
+        self.answered_request = reading.first_request;
         true
     }
 
@@ -228,7 +233,8 @@ impl AccessState {
         if let Ok(Response::ChangeAccess(result)) = response {
             let mut list = self.stored.confirmed.clone();
             apply_change(&mut list, change);
-            (list.version, self.announced) = (UNKNOWN_VERSION, result.version);
+            list.version = UNKNOWN_VERSION;
+            self.announced = result.version;
             self.confirm(list, false, io);
             // A reading in flight may return the list from before the change.
             io.abandon_requests(|it| matches!(it, KeyRequestPurpose::ReadAccess(_)));
@@ -243,7 +249,8 @@ impl AccessState {
         let new = AccessList::new(&list, &[]);
         let AccessRecord { read_version, read_at_ms, .. } = self.stored;
         if list.version != UNKNOWN_VERSION {
-            (self.stored.read_version, self.stored.read_at_ms) = (list.version, at_ms);
+            self.stored.read_version = list.version;
+            self.stored.read_at_ms = at_ms;
         }
         let old = std::mem::replace(&mut self.stored.confirmed, list);
         let mut has_unblocked = false;
@@ -319,7 +326,8 @@ impl AccessState {
     /// user may lack some.
     pub(crate) fn share_unblocks(&mut self, io: &mut MessengerIo) {
         if !self.stored.unblocks.is_empty() {
-            (self.stored.has_unshared_unblocks, self.is_sharing) = (true, false);
+            self.stored.has_unshared_unblocks = true;
+            self.is_sharing = false;
             self.store(io);
         }
     }
@@ -336,7 +344,8 @@ impl AccessState {
     }
 
     pub(crate) fn end_sharing(&mut self, io: &mut MessengerIo) {
-        (self.stored.has_unshared_unblocks, self.is_sharing) = (false, false);
+        self.stored.has_unshared_unblocks = false;
+        self.is_sharing = false;
         self.store(io);
     }
 }
@@ -463,8 +472,8 @@ fn apply_change(list: &mut GetAccessResponse, change: &Item) {
         match list.entries.binary_search_by(|it| it.user.cmp(&new.user)) {
             Ok(at) => {
                 let old = &mut list.entries[at];
-                (old.blocked, old.allowed) =
-                    (new.blocked.or(old.blocked), new.allowed.or(old.allowed));
+                old.blocked = new.blocked.or(old.blocked);
+                old.allowed = new.allowed.or(old.allowed);
                 old.muted = new.muted.or(old.muted);
             }
             Err(at) => list.entries.insert(at, new.clone()),

@@ -79,7 +79,8 @@ impl Account {
 
     /// Adopts the changes of another process, and keeps the state of requests.
     pub(crate) fn refresh(&mut self, loaded: Self) {
-        (self.keyring, self.stored) = (loaded.keyring, loaded.stored);
+        self.keyring = loaded.keyring;
+        self.stored = loaded.stored;
     }
 
     pub(crate) fn store_changes(&mut self, io: &mut MessengerIo) {

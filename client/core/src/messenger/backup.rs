@@ -93,7 +93,8 @@ impl Backup {
     /// Adopts the changes of another process.
     pub(crate) fn refresh(&mut self, other: Self) {
         if self.stored != other.stored {
-            (self.stored, self.update) = (other.stored, None);
+            self.stored = other.stored;
+            self.update = None;
         }
         if let Some(update) = &mut self.update {
             update.has_later_changes = true;
@@ -201,7 +202,9 @@ impl Backup {
         self.update = None;
         let stored = self.change();
         stored.is_key_new |= wants_new_key;
-        (stored.is_requested, stored.needs_key, stored.failure) = (true, !wants_new_key, None);
+        stored.is_requested = true;
+        stored.needs_key = !wants_new_key;
+        stored.failure = None;
         wants_new_key.then_some(amendment)
     }
 
@@ -221,11 +224,14 @@ impl Backup {
     /// Adopts a recovery key if it is newer than the known one.
     pub(crate) fn adopt_key(&mut self, version: u64, key: Vec<u8>, io: &mut MessengerIo) {
         if (version, &key) > (self.stored.key_version, &self.stored.key) {
-            (self.update, self.ended_at_ms) = (None, 0);
+            self.update = None;
+            self.ended_at_ms = 0;
             let stored = self.change();
-            (stored.is_behind, stored.is_key_new) = (true, false);
-            (stored.key_version, stored.key, stored.parts) =
-                (version, key, vec![RowRange::default()]);
+            stored.is_behind = true;
+            stored.is_key_new = false;
+            stored.key_version = version;
+            stored.key = key;
+            stored.parts = vec![RowRange::default()];
             io.emit(MessengerEvent::RecoveryChanged);
         }
     }
@@ -304,7 +310,8 @@ impl Backup {
         mut request: FileRequest,
         io: &mut MessengerIo,
     ) {
-        (request.operation, request.is_backup) = (operation.into(), true);
+        request.operation = operation.into();
+        request.is_backup = true;
         let id = io.send_request(KeyRequestPurpose::Backup, Request::File(request));
         if let Some(update) = &mut self.update {
             update.request = Some((id, operation));
@@ -399,8 +406,9 @@ impl Backup {
         let mut update = self.update.take().unwrap_or_default();
         let stored = self.change();
         if response.outcome() == Outcome::Done {
-            (stored.is_behind, stored.is_key_new, stored.restored_version) =
-                (update.has_later_changes, false, 0);
+            stored.is_behind = update.has_later_changes;
+            stored.is_key_new = false;
+            stored.restored_version = 0;
             self.end(None, io);
             return Ok(());
         }
@@ -408,7 +416,8 @@ impl Backup {
         update.state_parts.retain(|(id, _)| is_missing(id));
         for (at, range) in stored.parts.iter_mut().enumerate() {
             if is_missing(&range.part) {
-                (range.is_current, update.ranges_left) = (false, at + 1);
+                range.is_current = false;
+                update.ranges_left = at + 1;
             }
         }
         update.attempts += 1;
@@ -420,9 +429,11 @@ impl Backup {
     }
 
     fn end(&mut self, failure: Option<RecoveryError>, io: &mut MessengerIo) {
-        (self.update, self.ended_at_ms) = (None, io.now_ms());
+        self.update = None;
+        self.ended_at_ms = io.now_ms();
         let stored = self.change();
-        (stored.is_requested, stored.needs_key) = (false, false);
+        stored.is_requested = false;
+        stored.needs_key = false;
         stored.failure = failure.map(|it| it as u32);
         io.emit(MessengerEvent::RecoveryChanged);
     }

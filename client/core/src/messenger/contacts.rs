@@ -257,7 +257,8 @@ impl Contacts {
         if devices.is_empty() {
             return false;
         }
-        (contact.is_claiming, contact.is_unreachable) = (true, false);
+        contact.is_claiming = true;
+        contact.is_unreachable = false;
         if is_for_repairs {
             self.charge_repair(user, CLAIM_REPAIR_COST * devices.len() as u32, io);
         }

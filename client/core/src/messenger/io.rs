@@ -119,7 +119,8 @@ impl MessengerIo {
 
     /// Adopts the time that the gateway has named at a login, and reports a wrong clock.
     pub(crate) fn compare_clocks(&mut self, server_ms: u64) {
-        (self.server_ms, self.skipped_ms) = (Some(server_ms), 0);
+        self.server_ms = Some(server_ms);
+        self.skipped_ms = 0;
         let ahead_ms = self.now_ms.wrapping_sub(self.server_time_ms()).cast_signed();
         if ahead_ms != 0 {
             self.emit(MessengerEvent::WrongClock { ahead_ms });
@@ -161,7 +162,8 @@ impl MessengerIo {
     }
 
     pub(crate) fn note_connected(&mut self) {
-        (self.is_online, self.is_mailbox_drained) = (true, false);
+        self.is_online = true;
+        self.is_mailbox_drained = false;
     }
 
     pub(crate) fn note_drained(&mut self) {

@@ -251,7 +251,8 @@ impl DeviceSetups {
                 access.share_unblocks(io);
             }
             ContentKind::History(part) if setup.has_user_key => {
-                (setup.messages_sent, setup.is_complete) = (part.messages_sent, part.is_last);
+                setup.messages_sent = part.messages_sent;
+                setup.is_complete = part.is_last;
                 report_history(device, part, io);
             }
             _ => return false,

@@ -70,7 +70,8 @@ mod tests {
                 link_free_at = link_free_at.max(now) + link_ms;
                 in_flight.push_back((now, link_free_at + distance_ms, in_flight.is_empty()));
             }
-            (sum, most) = (sum + in_flight.len(), most.max(in_flight.len()));
+            sum += in_flight.len();
+            most = most.max(in_flight.len());
             let (sent_at, answered_at, was_alone) = in_flight.pop_front().unwrap();
             now = answered_at;
             window.count_answer(Duration::from_millis(now - sent_at), was_alone);

@@ -83,7 +83,8 @@ impl KeyRequests {
         let due = self.pending.iter_mut().find(|it| {
             it.is_chunk == is_chunk && it.due_at <= now && (has_room || !it.due_at.is_zero())
         })?;
-        (due.due_at, due.was_alone) = (now + ANSWER_TIMEOUT, in_flight == 0);
+        due.due_at = now + ANSWER_TIMEOUT;
+        due.was_alone = in_flight == 0;
         Some(due.request.clone())
     }
 

@@ -371,7 +371,8 @@ impl Outbox {
 
     fn take_waiting(&mut self, recipient: usize, position: usize) -> Option<OutboxEntry> {
         let waiting = &mut self.unreachable[recipient];
-        (waiting.is_back, waiting.is_probing) = (true, false);
+        waiting.is_back = true;
+        waiting.is_probing = false;
         let entry = waiting.entries.remove(position);
         if waiting.entries.is_empty() {
             self.unreachable.swap_remove(recipient);
@@ -393,7 +394,8 @@ impl Outbox {
     fn take_due_probe(&mut self, now: Duration) -> Option<&OutboxEntry> {
         let (_, position) = self.next_probe().filter(|(at, _)| *at <= now)?;
         let recipient = &mut self.unreachable[position];
-        (recipient.probe_at, recipient.is_probing) = (now + ANSWER_TIMEOUT, true);
+        recipient.probe_at = now + ANSWER_TIMEOUT;
+        recipient.is_probing = true;
         self.resends += 1;
         recipient.entries.front()
     }
@@ -424,7 +426,8 @@ impl UnreachableRecipient {
     }
 
     fn schedule_probe(&mut self, at: Duration) {
-        (self.probe_at, self.is_probing) = (at, false);
+        self.probe_at = at;
+        self.is_probing = false;
     }
 }
 

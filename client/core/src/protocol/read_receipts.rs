@@ -81,7 +81,8 @@ impl ReadReceipts {
         while let Some(batch) = self.in_flight.pop_back() {
             self.waiting.push_front(batch);
         }
-        (self.overdue_at, self.is_paused) = (None, false);
+        self.overdue_at = None;
+        self.is_paused = false;
     }
 
     /// Lets other receipts pass those for the sender of the message `id`.
@@ -110,7 +111,10 @@ impl ReadReceipts {
         let probes = self.unreachable.len();
         match self.unreachable.iter_mut().find(|it| it.from_user == user) {
             Some(batch) => batch.probe_at = now + batch.backoff.next_pause(pause, probes),
-            None => (self.overdue_at, self.is_paused) = (Some(now + pause), true),
+            None => {
+                self.overdue_at = Some(now + pause);
+                self.is_paused = true;
+            }
         }
     }
 

@@ -235,7 +235,8 @@ impl Runtime {
         let known = store.amendments(&amendment.conversation, &target).await?;
         amendment.version =
             known.next_version(kind, self.messenger.user(), self.messenger.server_time_ms());
-        (amendment.user, amendment.ids) = (target.from_user, target.message_id.to_vec());
+        amendment.user = target.from_user;
+        amendment.ids = target.message_id.to_vec();
         Ok(Ok(()))
     }
 
@@ -263,8 +264,8 @@ impl Runtime {
             let mut page = store.page(user, before, DELETED_IDS_MAX).await?;
             while let Some(first) = page.messages.first() {
                 let mut amendment = Amendment::new(AmendmentKind::DeleteForMe, &[]);
-                (amendment.conversation, amendment.user) =
-                    (user.to_vec(), first.key.from_user.clone());
+                amendment.conversation = user.to_vec();
+                amendment.user = first.key.from_user.clone();
                 for message in page.messages.extract_if(.., |it| it.key.from_user == amendment.user)
                 {
                     amendment.ids.extend_from_slice(&message.key.message_id);

@@ -188,7 +188,8 @@ impl<R: Rows> Store<'_, R> {
                 return Ok(());
             }
             Scope::Conversation => {
-                (target, ids) = (settings_key(), vec![0; 16]);
+                target = settings_key();
+                ids = vec![0; 16];
                 self.record(RowChange::Settings(conversation.clone()));
                 if kind == AmendmentKind::Mute {
                     self.record(RowChange::Mute(conversation.clone()));

@@ -53,7 +53,8 @@ impl<R: Rows> Store<'_, R> {
     ) -> Result<(), R::Error> {
         let Some((id, mut stored)) = self.find_stored(key).await? else { return Ok(()) };
         let old = stored.stamp.take().unwrap_or_default();
-        (stamp.timer, stamp.has_timer_started) = (old.timer, old.has_timer_started);
+        stamp.timer = old.timer;
+        stamp.has_timer_started = old.has_timer_started;
         stamp.expires_at_ms = old.expires_at_ms;
         stamp.is_timer_shared = old.is_timer_shared;
         stored.stamp = Some(stamp);
@@ -94,7 +95,8 @@ impl<R: Rows> Store<'_, R> {
         let stored = self.find_stored(key).await?;
         let missing = stored.filter(|(_, it)| it.row_state() == MessageState::Missing as u8);
         let Some((id, mut stored)) = missing else { return Ok(false) };
-        (stored.note, stored.stamp) = (Some(Note::Withdrawn), stamp);
+        stored.note = Some(Note::Withdrawn);
+        stored.stamp = stamp;
         self.put(id, &stored).await.map(|()| true)
     }
 

@@ -91,7 +91,8 @@ impl StoredMessage {
     pub(super) fn raise(&mut self, state: MessageState) {
         let has_arrived = matches!(state, MessageState::Delivered | MessageState::Read);
         if self.message.state == MessageState::Refused && has_arrived {
-            (self.message.state, self.message.refusal) = (state, None);
+            self.message.state = state;
+            self.message.refusal = None;
         } else if self.has_text() {
             self.message.state = self.message.state.max(state);
         } else {

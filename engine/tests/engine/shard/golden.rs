@@ -342,8 +342,10 @@ fn the_bytes_of_a_removed_cell_are_stable_and_its_gateways_have_ended() {
     use switchboard_engine::{CellCommand, CellGateways, CellMap, CellPhase, codec::ByteReader};
     let mut map = Box::<CellMap>::default();
     let mut gateways = CellGateways::default();
-    (map.cells, map.shards) = (vec![Default::default(); 2], vec![Default::default(); 2]);
-    (gateways.version, gateways.live) = (9, [(1 << 24, (8, "g:1".into()))].into());
+    map.cells = vec![Default::default(); 2];
+    map.shards = vec![Default::default(); 2];
+    gateways.version = 9;
+    gateways.live = [(1 << 24, (8, "g:1".into()))].into();
     let (meta, mut driver) = super::splits::create_cluster();
     for is_removed in [false, true] {
         map.cells[1].is_removed = is_removed;
@@ -353,7 +355,8 @@ fn the_bytes_of_a_removed_cell_are_stable_and_its_gateways_have_ended() {
         driver.propose(&[&meta], &commands.map(Command::Cell));
         assert_eq!(meta.shard.meta(|it| it.has_ended(1 << 24, 8)), is_removed);
     }
-    (map.own, map.phase) = (1, CellPhase::Removed);
+    map.own = 1;
+    map.phase = CellPhase::Removed;
     let mut bytes = bytes::BytesMut::new();
     map.encode(&mut bytes);
     let decode = |bytes: &[u8]| CellMap::decode(&mut ByteReader::new(bytes.to_vec().into()));
@@ -368,13 +371,16 @@ fn the_bytes_of_cells_in_an_entry_and_in_exports_are_stable() {
     let successor = ShardRange::new(0, 2).unwrap().group_at_version(1).unwrap();
     let mut map = Box::<CellMap>::default();
     let mut gateways = CellGateways::default();
-    (map.cells, map.shards) = (vec![Default::default(); 2], vec![Default::default(); 2]);
+    map.cells = vec![Default::default(); 2];
+    map.shards = vec![Default::default(); 2];
     (map.cells[1].name, map.cells[1].addresses) = ("b".into(), vec!["b:1".into()]);
     (map.shards[0].group, map.shards[1].cell, map.shards[1].version) = (Some(1), 1, 3);
     let departure = map.departure.get_or_insert_default();
-    (departure.successor, departure.partner, departure.sources) =
-        (successor, 1, vec!["a:1".into()]);
-    (gateways.version, gateways.live) = (9, [(1 << 24, (8, "g:1".into()))].into());
+    departure.successor = successor;
+    departure.partner = 1;
+    departure.sources = vec!["a:1".into()];
+    gateways.version = 9;
+    gateways.live = [(1 << 24, (8, "g:1".into()))].into();
     let meta = super::splits::create_cluster();
     let shard = TestReplica::new(1, ShardOptions::default());
     let based_on = meta.0.shard.meta(|it| it.version());

@@ -31,7 +31,8 @@ fn apply(driver: &mut LogDriver, replicas: &[&TestReplica], write: WriteValue) -
 
 pub(crate) fn sample_commands() -> Vec<Command> {
     let mut guarded = WriteValue::new(key("ann", "n"), Increment(-7), Expiry::AfterMs(300));
-    (guarded.if_version, guarded.request) = (Some(0), Some((id(1), 2)));
+    guarded.if_version = Some(0);
+    guarded.request = Some((id(1), 2));
     let mut touch = WriteValue::new(key("", "a"), Touch, Expiry::AtMs(1 << 42));
     touch.condition = ValueCondition::LivesLonger;
     let delete_all = WriteValue::new(key("bob", ""), DeleteAll, Expiry::Keep);
@@ -134,7 +135,8 @@ fn the_entries_of_release_0_3_0_keep_its_count_of_memory() {
     {
         let mut write = WriteValue::new(key("", name), Put("v".into()), Expiry::Never);
         for (less, outcome) in [(1, ValueOutcome::MemoryFull), (0, ValueOutcome::Applied)] {
-            (write.memory_bytes_max, write.counts_compactly) = (bytes - less, counts_compactly);
+            write.memory_bytes_max = bytes - less;
+            write.counts_compactly = counts_compactly;
             assert_eq!(apply(&mut driver, &[&replica], write.clone()).outcome, outcome);
         }
     }

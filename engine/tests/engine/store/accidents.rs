@@ -143,7 +143,8 @@ fn a_segment_that_is_removed_or_shortened_under_an_open_store_stops_its_writes()
 fn a_shortened_mapped_tail_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let mut options = Options::default();
-    (options.log.segment_bytes, options.log.writer) = (SEGMENT_BYTES, WriterMode::Stepped);
+    options.log.segment_bytes = SEGMENT_BYTES;
+    options.log.writer = WriterMode::Stepped;
     let store = Store::open_with(&dir, options.clone(), Durability::Mapped).unwrap();
     store.put("key", [7; 1_000], None).unwrap();
     drop(store);
@@ -160,7 +161,8 @@ fn a_store_works_again_when_descriptors_are_free() {
     for writer in [WriterMode::Stepped, WriterMode::Thread] {
         let files = SimFiles::new(1);
         let mut options = options(&files, &Arc::new(ManualClock::at_unix_ms(START_MS)));
-        (options.log.writer, options.log.segment_bytes) = (writer, 1 << 20);
+        options.log.writer = writer;
+        options.log.segment_bytes = 1 << 20;
         let store = Store::open("/store", options.clone()).unwrap();
         // The log then has its next segment.
         store.compact().unwrap();
@@ -239,7 +241,8 @@ fn a_store_stays_in_its_directory() {
 fn a_directory_opens_right_after_a_drop_while_other_threads_start_processes() {
     let dir = tempfile::tempdir().unwrap();
     let mut options = Options::default();
-    (options.log.segment_bytes, options.log.writer) = (SEGMENT_BYTES, WriterMode::Stepped);
+    options.log.segment_bytes = SEGMENT_BYTES;
+    options.log.writer = WriterMode::Stepped;
     std::thread::scope(|scope| {
         let opener = scope
             .spawn(|| (0..100).for_each(|_| drop(Store::open(&dir, options.clone()).unwrap())));
@@ -328,7 +331,8 @@ fn a_lost_body_file_is_reported_until_its_data_is_deleted() {
 fn a_store_replaces_its_folders_its_lock_its_spare_segment_and_its_mapped_tail() {
     let dir = tempfile::tempdir().unwrap();
     let mut options = Options::default();
-    (options.log.segment_bytes, options.log.writer) = (SEGMENT_BYTES, WriterMode::Stepped);
+    options.log.segment_bytes = SEGMENT_BYTES;
+    options.log.writer = WriterMode::Stepped;
     let store = Store::open_with(&dir, options.clone(), Durability::Mapped).unwrap();
     store.put("before", "v", None).unwrap();
     store.checkpoint().unwrap();

@@ -8,7 +8,8 @@ use switchboard_engine::{
 
 fn open(dir: &Path, writer: WriterMode, durability: Durability) -> Store {
     let mut options = Options { checkpoint_bytes: 2 << 20, ..Options::default() };
-    (options.log.writer, options.log.segment_bytes) = (writer, 4 << 20);
+    options.log.writer = writer;
+    options.log.segment_bytes = 4 << 20;
     Store::open_with(dir, options, durability).unwrap()
 }
 

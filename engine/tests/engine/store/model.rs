@@ -129,7 +129,8 @@ fn all_calls_agree_with_a_sorted_map_through_kills_in_both_durabilities() {
         let mut model = ValueModel::new();
         let mut options = Options { clock: clock.clone(), ..Options::default() };
         // Dropping a store with a stepped log is like killing its process.
-        (options.log.writer, options.log.segment_bytes) = (WriterMode::Stepped, 256 << 10);
+        options.log.writer = WriterMode::Stepped;
+        options.log.segment_bytes = 256 << 10;
         let mut hash = None;
         for life in 0..8 {
             let durability = if life % 4 == 3 { Durability::Synced } else { Durability::Mapped };

@@ -30,7 +30,8 @@ fn a_read_only_store_has_all_writes_of_a_killed_one_and_changes_no_file() {
     let dir = tempfile::tempdir().unwrap();
     let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
     let mut options = Options { clock: clock.clone(), ..Options::default() };
-    (options.log.writer, options.log.segment_bytes) = (WriterMode::Stepped, 64 << 10);
+    options.log.writer = WriterMode::Stepped;
+    options.log.segment_bytes = 64 << 10;
     let store = Store::open_with(&dir, options.clone(), Durability::Mapped).unwrap();
     let bob = DeviceId::new("bob", 1);
     store.put("saved", [1; 9_000], None).unwrap();

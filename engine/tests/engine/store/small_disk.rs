@@ -160,7 +160,8 @@ impl SmallDiskRun {
                 drop(store);
                 self.files.power_cut();
                 self.files.set_capacity(Some(CAPACITY));
-                (self.is_out_of_descriptors, self.logged_time) = (false, LoggedTime::BeforeStart);
+                self.is_out_of_descriptors = false;
+                self.logged_time = LoggedTime::BeforeStart;
                 store = self.open();
                 self.compare(&store);
             }

@@ -131,8 +131,8 @@ impl NodeProcess {
         options.log.writer = WriterMode::Stepped;
         // This is small enough for checkpoints to be taken during a run.
         options.checkpoint_bytes = 256 << 10;
-        (options.scrub_interval, options.hash_interval) =
-            (self.check_interval, self.check_interval);
+        options.scrub_interval = self.check_interval;
+        options.hash_interval = self.check_interval;
         options
     }
 

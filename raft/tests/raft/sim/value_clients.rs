@@ -60,7 +60,8 @@ impl ValueClients {
             if let Some((started, answer)) = client.call.zip(client.answer.get().cloned()) {
                 client.workload.observe(started.key, &answer);
                 self.history.finish(started, answer, unix_ms);
-                (client.call, client.answer) = (None, Arc::default());
+                client.call = None;
+                client.answer = Arc::default();
             }
             if unix_ms < client.next_attempt_ms {
                 continue;
@@ -140,7 +141,8 @@ async fn serve(group: &Group, started: StartedCall, id: Option<[u8; 16]>) -> Opt
     };
     let expiry = expires_at_ms.map_or(Expiry::Never, Expiry::AtMs);
     let mut write = WriteValue::new(key, operation, expiry);
-    (write.if_version, write.request) = (if_version, id.map(|id| (id, started.event)));
+    write.if_version = if_version;
+    write.request = id.map(|id| (id, started.event));
     let replies = group.propose(vec![Command::WriteValue(write)]).ok()?.await.ok()?;
     let Reply::Value(reply) = &replies[0] else { return None };
     Some(match reply.outcome {

@@ -116,7 +116,8 @@ async fn pushed_and_unpushed_messages_arrive_after_the_gateway_has_got_another_i
     let new_id = 2 << 24 | 1;
     store.shared.change_gateways(|stored| {
         let entry = stored.gateways.iter_mut().find(|it| it.name == "gateway").unwrap();
-        (entry.gateway_id, entry.live) = (new_id, false);
+        entry.gateway_id = new_id;
+        entry.live = false;
     });
     let session = || store.shared.stored.lock().sessions.get(&b"bob"[..]).cloned();
     while session().is_none_or(|it| it.gateway_id != new_id) {

@@ -323,7 +323,9 @@ async fn a_gateway_can_listen_on_quic_only() {
     let cluster = TestCluster::start().await;
     let mut config = gateway_config(cluster.store_address, "gateway-2");
     certificates.configure(&mut config);
-    (config.listen_tcp, config.listen_ws, config.listen_tls) = (None, None, None);
+    config.listen_tcp = None;
+    config.listen_ws = None;
+    config.listen_tls = None;
     let second = start_gateway(config).await;
     let (mut alice, _) = log_in(&second.secure_address("quic"), &certificates, "alice").await;
     check_gateway_answers(&mut alice).await;

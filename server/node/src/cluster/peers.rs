@@ -405,8 +405,10 @@ impl Transport for PeerNodes {
                 return Err(TransportError::Unreachable(to));
             };
             let mut progress = HandOverProgress::default();
-            (progress.copied_for, progress.failure) = (answer.copied_for, answer.failure);
-            (progress.has_taken_over, progress.is_done) = (answer.has_taken_over, answer.is_done);
+            progress.copied_for = answer.copied_for;
+            progress.failure = answer.failure;
+            progress.has_taken_over = answer.has_taken_over;
+            progress.is_done = answer.is_done;
             Ok(progress)
         })
     }

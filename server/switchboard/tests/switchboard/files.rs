@@ -109,7 +109,8 @@ async fn a_large_file_has_few_objects_and_is_saved_only_with_the_digest_of_its_m
     let saved = devices.path("saved");
     fs::write(&path, &content).unwrap();
     let mut options = FileOptions::default();
-    (options.name, options.thumbnail) = (Some("報".repeat(100) + ".mp4"), PHOTO.into());
+    options.name = Some("報".repeat(100) + ".mp4");
+    options.thumbnail = PHOTO.into();
     let id = carol.send_file("bob", &path, options, |_, _| {}).await.unwrap();
     assert_eq!(devices.chunks().len(), 3);
 

@@ -178,7 +178,8 @@ impl Recovery {
         }
         self.remaining =
             parts.iter().rev().filter(|it| !self.finished.contains(it)).copied().collect();
-        (self.index, self.index_version) = (Some(index), response.version);
+        self.index = Some(index);
+        self.index_version = response.version;
         Ok(())
     }
 

@@ -18,7 +18,8 @@ impl Contacts {
     pub(crate) fn request_devices(&mut self, user: &[u8], io: &mut MessengerIo) {
         let contact = self.entry(user);
         if !std::mem::replace(&mut contact.is_requested, true) {
-            (contact.is_request_outdated, contact.is_unreachable) = (false, false);
+            contact.is_request_outdated = false;
+            contact.is_unreachable = false;
             let request = v1::DevicesRequest { user: user.to_vec().into() };
             io.send_request(
                 KeyRequestPurpose::Devices { user: user.to_vec() },
@@ -133,7 +134,8 @@ impl Contacts {
             self.request_devices(user, io);
             return false;
         }
-        (contact.answered_request, contact.is_list_fresh) = (id, true);
+        contact.answered_request = id;
+        contact.is_list_fresh = true;
         self.look_ups.remove(user);
         true
     }

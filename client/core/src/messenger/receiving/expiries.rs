@@ -168,7 +168,8 @@ impl Expiries {
         } else if self.is_clock_changed || self.stored_at_ms.is_none_or(is_old) {
             let value = self.clock.encode_to_vec();
             io.put_record(StoredRecord { name: CLOCK_RECORD.to_owned(), value });
-            (self.stored_at_ms, self.is_clock_changed) = (Some(now_ms), false);
+            self.stored_at_ms = Some(now_ms);
+            self.is_clock_changed = false;
         }
     }
 }

@@ -164,7 +164,8 @@ impl CatchUp {
                 // The store was recreated, and its seqs begin again.
                 self.memory.early_seq = 0;
             }
-            (self.memory.seq, self.memory.stored_at_ms) = (seq, stored_at_ms);
+            self.memory.seq = seq;
+            self.memory.stored_at_ms = stored_at_ms;
             self.store(io);
         }
     }

@@ -99,7 +99,8 @@ impl UnsentReports {
                 let last = part.messages.split_off(part.messages.len() - 1);
                 self.store(part.clone(), io);
                 part_id = part_id.wrapping_add(1);
-                (part.id, part.messages) = (part_id.to_be_bytes().to_vec().into(), last);
+                part.id = part_id.to_be_bytes().to_vec().into();
+                part.messages = last;
             }
         }
         self.store(part, io);

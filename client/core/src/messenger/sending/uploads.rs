@@ -83,7 +83,8 @@ impl Uploads {
             it.digest == digest && it.message.conversation == to_user && it.file.name == file.name
         };
         if let Some(earlier) = self.0.iter().find(is_same) {
-            (id, file.reference) = (earlier.message.key.message_id, earlier.file.reference.clone());
+            id = earlier.message.key.message_id;
+            file.reference = earlier.file.reference.clone();
             if let Some(earlier_seconds @ 1..) = earlier.timer_seconds
                 && (seconds == 0 || earlier_seconds < seconds)
             {

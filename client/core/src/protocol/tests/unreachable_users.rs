@@ -101,7 +101,8 @@ fn a_returning_backlog_leaves_the_window_to_new_messages_and_keeps_its_order_thr
     let mut gateway = Gateway::default();
     (0..500).for_each(|number| send(&mut protocol, 1, number));
     gateway.serve(&mut protocol, 0);
-    (gateway.is_healed, gateway.now) = (true, Duration::from_secs(60));
+    gateway.is_healed = true;
+    gateway.now = Duration::from_secs(60);
     for probe in take_frames(&mut protocol, gateway.now) {
         protocol.receive_frame(gateway.answer(probe), gateway.now).unwrap();
     }

@@ -108,7 +108,8 @@ impl TestDevice {
                 },
                 Change::Refuse { message, reason } => {
                     let message = self.find(&message).unwrap();
-                    (message.state, message.refusal) = (MessageState::Refused, Some(reason));
+                    message.state = MessageState::Refused;
+                    message.refusal = Some(reason);
                 }
                 Change::RaiseState { message, state } => {
                     if let Some(message) = self.find(&message) {

@@ -94,7 +94,9 @@ fn build_keys([a, b]: [u64; 2]) -> DeviceKeys {
     keys.record.set_location(MessageLocation::InBodyFile { file: a as u32, offset: b as u32 });
     keys.record.crc = !a as u32;
     let history = &mut keys.history;
-    (history.losses, history.acknowledged_epoch, history.acknowledged_seq) = (!b as u32, a, b);
+    history.losses = !b as u32;
+    history.acknowledged_epoch = a;
+    history.acknowledged_seq = b;
     for request in 0..a as u8 % 17 {
         let device = DeviceId::new("ann", 1);
         let claimer = DeviceId::new("bob", 1);

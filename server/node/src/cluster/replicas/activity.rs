@@ -116,7 +116,8 @@ impl RecentSeconds {
         let idle = (self.number + 1..number).take(ACTIVITY_SECONDS);
         self.ended.extend(idle.map(|_| SecondTotals::default()));
         self.ended.drain(..self.ended.len().saturating_sub(ACTIVITY_SECONDS));
-        (self.number, self.latencies) = (number, LatencyCounts::default());
+        self.number = number;
+        self.latencies = LatencyCounts::default();
     }
 }
 

@@ -77,7 +77,8 @@ fn a_report_with_another_file_than_the_sent_one_is_refused() {
     system.log_in("mallory").send(&message("bob", envelope)).unwrap();
     let mut bob = system.log_in("bob");
     let mut proof = receive_proof(&mut bob, content);
-    (proof.franking_key, proof.file) = (key.to_vec().into(), Some(file));
+    proof.franking_key = key.to_vec().into();
+    proof.file = Some(file);
     let changes: [fn(&mut ReportedFile); 6] = [
         |it| it.name.push('x'),
         |it| it.media_type.push('x'),

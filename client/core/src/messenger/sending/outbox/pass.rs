@@ -239,7 +239,8 @@ impl SendPass<'_> {
             device_list_version: to_device.is_none().then_some(list_version),
         }));
         message.list_version = list_version;
-        (message.abandoned_before, message.is_postponed) = (self.outbox.abandoned_copies, false);
+        message.abandoned_before = self.outbox.abandoned_copies;
+        message.is_postponed = false;
         self.outbox.entry(user).in_flight.push_back(message);
     }
 
