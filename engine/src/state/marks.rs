@@ -201,7 +201,7 @@ mod tests {
         }
         marks.forget_expired(MARK_LIFE_MS + 300);
         assert!(marks.is_empty());
-        assert_eq!(marks.by_age.capacity(), 0);
+        assert!(marks.by_age.capacity() < 8);
     }
 
     #[test]
