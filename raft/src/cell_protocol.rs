@@ -99,6 +99,9 @@ pub(crate) enum CellRequest {
     Report(Option<Box<CellReport>>),
     /// For the leader of the meta group. Has the number of shards that the operator's node counts.
     Change(CellChange, u32),
+    /// Like `Change`, but takes effect once for each id of a call. A refusal is the body of the answer,
+    /// as an encoded response. So a plain refusal comes from a node that does not know this request.
+    MarkedChange(CellChange, u32, u64),
     /// For the leader of the meta group, which answers with the cluster's id if it can become a cell.
     CheckEmpty,
     /// The answer has two flags: the node has a replica of a shard, and it has data.
@@ -183,7 +186,7 @@ impl CellChange {
         }
     }
 
-    fn encode(&self, out: &mut BytesMut) {
+    pub(crate) fn encode(&self, out: &mut BytesMut) {
         let (kind, number, name, address, urls) = self.fields();
         out.put_u8(kind);
         out.put_u32_le(number);
@@ -215,7 +218,14 @@ impl CellChange {
 impl CellRequest {
     /// Whether only the leader of the meta group answers the request.
     pub(crate) fn is_for_leader(&self) -> bool {
-        matches!(self, Self::Report(_) | Self::Change(..) | Self::CheckEmpty | Self::Leave(_))
+        matches!(
+            self,
+            Self::Report(_)
+                | Self::Change(..)
+                | Self::MarkedChange(..)
+                | Self::CheckEmpty
+                | Self::Leave(_)
+        )
     }
 
     pub(crate) fn encode(&self, is_forwarded: bool) -> Bytes {
@@ -231,6 +241,12 @@ impl CellRequest {
                 out.put_u8(2);
                 change.encode(&mut out);
                 out.put_u32_le(*shards);
+            }
+            Self::MarkedChange(change, shards, request_id) => {
+                out.put_u8(13);
+                change.encode(&mut out);
+                out.put_u32_le(*shards);
+                out.put_u64_le(*request_id);
             }
             Self::CheckEmpty => out.put_u8(3),
             Self::Inventory => out.put_u8(4),
@@ -284,6 +300,7 @@ impl CellRequest {
                 reader.u8()?,
                 reader.list(4, ByteReader::u32)?,
             ),
+            13 => Self::MarkedChange(CellChange::decode(reader)?, reader.u32()?, reader.u64()?),
             tag => return Err(DecodeError::Tag { what: "request of a cell", tag, at }),
         };
         reader.expect_end().map(|()| (request, is_forwarded))
@@ -337,8 +354,9 @@ mod tests {
         let offset = &[3, 0, 0, 0, 0, 0, 0, 0][..];
         let remove = CellChange::Remove { names: vec!["b".into()], force: true };
         let removal = [2, 7, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 1, 0, b'b', 4, 0, 0, 0];
-        let golden: [(CellRequest, &[&[u8]]); 12] = [
+        let golden: [(CellRequest, &[&[u8]]); 13] = [
             (CellRequest::Report(None), &[&[1, 0]]),
+            (CellRequest::MarkedChange(remove.clone(), 4, 3), &[&[13], &removal[1..], offset]),
             (CellRequest::Change(remove, 4), &[&removal]),
             (CellRequest::CheckEmpty, &[&[3]]),
             (CellRequest::Inventory, &[&[4]]),

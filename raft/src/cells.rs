@@ -28,6 +28,7 @@ mod exchange;
 mod generations;
 mod lost_shards;
 mod map;
+mod marked_changes;
 mod removal;
 mod reports;
 mod resume;

@@ -356,7 +356,18 @@ impl Node {
     /// Returns when the change is durable in the cell that decides it. Safe to repeat. After
     /// [`CellChange::Resume`] and [`CellChange::Remove`], the result has the shards that start empty.
     pub fn change_cells(&self, change: CellChange) -> BoxFuture<'_, Result<Vec<u32>, CellError>> {
-        self.parts.cells.change(change)
+        self.parts.cells.change(change, 0)
+    }
+
+    /// Like [`Self::change_cells`]. If another cell decides, no attempt with this `request_id` takes effect
+    /// there after one was answered.
+    #[doc(hidden)]
+    pub fn change_cells_with_id(
+        &self,
+        change: CellChange,
+        request_id: u64,
+    ) -> BoxFuture<'_, Result<Vec<u32>, CellError>> {
+        self.parts.cells.change(change, request_id)
     }
 
     /// Answers what a node has passed to [`Transport::call_cell`](crate::Transport::call_cell).

@@ -107,7 +107,7 @@ pub enum ValidationError {
         field: &'static str,
     },
     /// A text is empty or too long.
-    #[error("`{field}` has {length} bytes: must have {min} to {max}")]
+    #[error("`{field}` has {length} bytes: must have {}", describe_range(*min, *max))]
     TextLength {
         /// The name of the field.
         field: &'static str,
@@ -273,6 +273,10 @@ pub fn at_most(field: &'static str, count: usize, max: usize) -> Result<(), Vali
         return Err(ValidationError::TooMany { field, count, max });
     }
     Ok(())
+}
+
+fn describe_range(min: usize, max: usize) -> String {
+    if min == max { min.to_string() } else { format!("{min} to {max}") }
 }
 
 fn check_length(

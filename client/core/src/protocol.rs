@@ -215,6 +215,7 @@ impl DeviceProtocol {
     /// Starts a new connection after its `Welcome`. All unanswered frames are sent again.
     pub fn start_connection(&mut self, epoch: u64, backlog: u64, server_time_ms: u64) {
         self.restart();
+        self.key_requests.epoch = epoch;
         self.stats.connects += 1;
         self.events.push_back((Event::Online { epoch, backlog, server_time_ms }, None));
     }

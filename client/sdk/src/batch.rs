@@ -37,7 +37,7 @@ impl NodeResponse {
     fn into_results<R: BatchResponse + 'static>(self) -> Vec<R::ItemResult> {
         let mut response: R = self.response.into_typed();
         if self.has_lost_attempt {
-            response.doubt_refusals();
+            response.replace_overloaded_with_unavailable();
         }
         response.into_results()
     }

@@ -17,7 +17,7 @@ pub enum Error {
         /// A description for humans.
         message: String,
     },
-    /// The call was not executed. The same call may succeed later.
+    /// The call was not executed, or is safe to repeat. The same call may succeed later.
     #[error("temporarily unavailable, try again in {retry_after:?}: {message}")]
     Retryable {
         /// The reason in UPPER_SNAKE_CASE, as in `google.rpc.ErrorInfo`. Empty if the server sent

@@ -21,6 +21,7 @@ use super::{
     generations,
     lost_shards::LostShards,
     map::{ReplicatedMap, format_too_old},
+    marked_changes::{MarkedChanges, ask_deciding_cell, compute_mark_id},
     removal::{CellRemoval, find_heir},
     reports::CellReporter,
     resume::CellResumption,
@@ -39,7 +40,7 @@ use crate::{
 };
 
 /// A change may need two rounds of reports.
-const CELL_CHANGE_WAIT_MAX: Duration = Duration::from_secs(7);
+pub(super) const CELL_CHANGE_WAIT_MAX: Duration = Duration::from_secs(7);
 
 /// Answers requests about cells, or forwards them.
 pub(crate) struct CellService {
@@ -51,6 +52,7 @@ pub(crate) struct CellService {
     reporter: Arc<CellReporter>,
     source: Arc<CopySource>,
     recovery_lock: RecoveryLock,
+    marked_changes: MarkedChanges,
 }
 
 impl CellService {
@@ -71,7 +73,8 @@ impl CellService {
             monitor,
         ));
         let recovery_lock = RecoveryLock::default();
-        Self { local, groups, opener, map, client, reporter, source, recovery_lock }
+        let marked_changes = MarkedChanges::default();
+        Self { local, groups, opener, map, client, reporter, source, recovery_lock, marked_changes }
     }
 
     pub(crate) fn map(&self) -> &Arc<ReplicatedMap> {
@@ -95,11 +98,14 @@ impl CellService {
     }
 
     /// Takes the request of an operator to the cell that decides it.
-    pub(crate) fn change(&self, change: CellChange) -> BoxFuture<'_, Result<Vec<u32>, CellError>> {
+    pub(crate) fn change(
+        &self,
+        change: CellChange,
+        request_id: u64,
+    ) -> BoxFuture<'_, Result<Vec<u32>, CellError>> {
         Box::pin(async move {
             check_change(&change)?;
             let shards = self.groups.shard_count().unwrap_or(0);
-            let request = CellRequest::Change(change.clone(), shards);
             let mut decider = None;
             if !matches!(change, CellChange::Init { .. } | CellChange::Resume { .. }) {
                 let map = self.map.get()?;
@@ -125,8 +131,10 @@ impl CellService {
                 decider = (id != map.own).then(|| map.cell(id).clone());
             }
             let shards = match &decider {
-                Some(cell) => self.client.call(cell, &request, CELL_CHANGE_WAIT_MAX).await?,
-                None => self.answer(request, false).await?,
+                Some(cell) => {
+                    ask_deciding_cell(&self.client, cell, change, shards, request_id).await?
+                }
+                None => self.answer(CellRequest::Change(change, shards), false).await?,
             };
             Ok(decode_ids(&shards))
         })
@@ -189,6 +197,11 @@ impl CellService {
             match request {
                 CellRequest::Report(theirs) => self.answer_report(theirs.as_deref()).await,
                 CellRequest::Change(change, shards) => self.decide(change, shards).await,
+                CellRequest::MarkedChange(change, shards, request_id) => {
+                    let id = compute_mark_id(&change, request_id);
+                    let decision = Box::pin(self.decide(change, shards));
+                    self.marked_changes.decide_once(self.groups.meta(), id, decision).await
+                }
                 CellRequest::CheckEmpty => Ok(self.editor().check_empty().await?.to_vec().into()),
                 CellRequest::Copy(successor, part) => self.source.read(successor, part).await,
                 CellRequest::Leave(_) => self.removal().leave().await.map(|()| Bytes::new()),

@@ -16,8 +16,8 @@ pub(crate) fn no_change() -> Status {
 }
 
 pub(crate) fn refused_before() -> Status {
-    let message = "an earlier attempt of this call was refused: make the call again, with a new \
-                   `request_id`, to learn why";
+    let message = "an earlier attempt of this call was refused, and its answer was lost: repeat the \
+                   command to see why. By gRPC, use a new `request_id`";
     placement_refused("REFUSED_BEFORE", message.to_owned())
 }
 

@@ -29,7 +29,7 @@ use tonic::Status;
 
 use crate::{
     cluster::{
-        call_marks::{find_mark_id, run_once},
+        call_marks::{compute_mark_id, run_once},
         members::{Members, identified_member},
         read_points::ReadPoints,
     },
@@ -96,7 +96,7 @@ impl Placement {
         let why = "the meta group has no leader with a majority (see `switchboard cluster status`)";
         is_leader.map_err(|_| errors::not_yet(why))?;
         let request_id = request.change.as_ref().map_or(0, request_id_of);
-        let mark_id = find_mark_id(&self.replicas, request_id, &request);
+        let mark_id = compute_mark_id(&self.replicas, request_id, &request);
         let change = request.change.ok_or_else(errors::no_change)?;
         run_once(self.replicas.meta(), mark_id, Box::pin(self.carry_out(change))).await?;
         let placement_version = self.replicas.read_meta(|meta| meta.placement().version());

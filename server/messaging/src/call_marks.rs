@@ -43,8 +43,8 @@ impl CallMarker {
     }
 
     /// For a command that the leader answers with `status` instead of running it. Returns what to
-    /// propose, so that no other attempt runs the command either. If an attempt has run it already,
-    /// the reply is that of this attempt.
+    /// propose, so that no other attempt runs the command either. If an earlier attempt has run the
+    /// command, the caller gets that attempt's reply.
     ///
     /// # Errors
     /// `status` itself, if the call has no marks.

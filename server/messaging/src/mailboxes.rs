@@ -250,14 +250,14 @@ fn build_ack(
 ) -> Result<Command, ItemStatus> {
     validate::ack_item(&item).map_err(|fault| fault.status())?;
     let empties_mailbox = item.empties_mailbox();
+    let needs_mark = item.needs_request_id();
     let v1::ack_request::Item { device, epoch, up_to_seq, seqs } = item;
     let device = decode_device(device);
     if empties_mailbox && overtaken.contains(&device) {
         return Err(ItemStatus::Unavailable);
     }
     let command = Command::Ack(Ack { device, epoch, up_to_seq, seqs });
-    // Any other ack names its messages, so a late attempt removes nothing more.
-    Ok(if empties_mailbox { marker.mark(command) } else { command })
+    Ok(if needs_mark { marker.mark(command) } else { command })
 }
 
 /// What a tag needs to know of a message.

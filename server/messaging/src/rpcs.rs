@@ -51,6 +51,10 @@ rpc_table! {
     ClaimService::Cancel for [Gateway, Operator] {
         check: check_batch(&request, request.items.len()),
         check: store.sessions.check_cancelling_possible(),
+        serve: {
+            let answer = store.answer_by_leaders(request, caller.patience).await;
+            answer.map_err(errors::explain_unknown_cancellation)
+        },
         forward: CancelClaim,
         split: CancelClaimRequest.items[v1::cancel_claim_request::Item] => cancel_claim_response,
         by: |item| user_of(&item.device),

@@ -179,6 +179,10 @@ pub struct Renew {
 pub struct KeyRequest {
     #[prost(uint64, tag = "1")]
     pub id: u64,
+    /// For `publish`, `remove`, `change_access` and `report`: the epoch of the connection on which the
+    /// request was first sent. All requests with this epoch and `id` then take effect once. 0: each counts.
+    #[prost(uint64, tag = "11")]
+    pub first_epoch: u64,
     #[prost(oneof = "key_request::Request", tags = "2, 3, 4, 5, 7, 8, 9, 10")]
     pub request: ::core::option::Option<key_request::Request>,
 }

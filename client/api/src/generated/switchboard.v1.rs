@@ -3166,7 +3166,7 @@ pub struct AckRequest {
     #[prost(uint32, tag = "2")]
     pub wait_ms_max: u32,
     /// Optional: 16 random bytes. See "Calls that take effect once" in docs/protocol.md.
-    /// Only items that empty their mailbox need it.
+    /// Only items that empty their mailbox, or have `up_to_seq` without an epoch, need it.
     #[prost(bytes = "bytes", tag = "3")]
     pub request_id: ::prost::bytes::Bytes,
 }
@@ -8125,7 +8125,7 @@ pub struct PublishKeysRequest {
     #[prost(bool, tag = "4")]
     pub forbids_reset: bool,
     /// Optional: 16 random bytes. See "Calls that take effect once" in docs/protocol.md.
-    /// A gateway ignores the id that a device sends.
+    /// A gateway replaces the id that a device sends: see `KeyRequest.first_epoch`.
     #[prost(bytes = "bytes", tag = "5")]
     pub request_id: ::prost::bytes::Bytes,
 }
@@ -8196,7 +8196,7 @@ pub struct RemoveDeviceRequest {
     #[prost(message, optional, tag = "2")]
     pub device_list: ::core::option::Option<DeviceList>,
     /// Optional: 16 random bytes. See "Calls that take effect once" in docs/protocol.md.
-    /// A gateway ignores the id that a device sends.
+    /// A gateway replaces the id that a device sends: see `KeyRequest.first_epoch`.
     #[prost(bytes = "bytes", tag = "3")]
     pub request_id: ::prost::bytes::Bytes,
 }

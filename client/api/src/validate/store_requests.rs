@@ -33,6 +33,13 @@ impl ack_request::Item {
     pub fn empties_mailbox(&self) -> bool {
         self.up_to_seq >= i64::MAX as u64
     }
+
+    /// True if a late attempt could remove messages that have arrived since the call. A gateway
+    /// acknowledges only up to a seq that it has delivered, but an operator may name any seq.
+    #[must_use]
+    pub fn needs_request_id(&self) -> bool {
+        self.empties_mailbox() || (self.epoch == 0 && self.up_to_seq > 0)
+    }
 }
 
 /// Checks an optional `request_id`: 16 bytes, or none.

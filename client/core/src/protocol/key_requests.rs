@@ -33,6 +33,12 @@ struct PendingRequest {
 }
 
 impl PendingRequest {
+    /// True if a late attempt of the request could undo a later one.
+    fn is_change(&self) -> bool {
+        use Request::{ChangeAccess, Publish, Remove, Report};
+        matches!(self.request.request, Some(Publish(_) | Remove(_) | ChangeAccess(_) | Report(_)))
+    }
+
     /// The user whose keys are requested.
     fn user(&self) -> Option<Bytes> {
         match &self.request.request {
@@ -49,6 +55,8 @@ pub(super) struct KeyRequests {
     pending: VecDeque<PendingRequest>,
     last_id: u64,
     window: ChunkWindow,
+    /// The epoch of the latest connection.
+    pub(super) epoch: u64,
 }
 
 impl KeyRequests {
@@ -59,7 +67,7 @@ impl KeyRequests {
     ) {
         self.last_id += 1;
         let is_chunk = matches!(&request, Request::File(it) if matches!(it.operation(), Operation::Read | Operation::Write));
-        let request = KeyRequest { id: self.last_id, request: Some(request) };
+        let request = KeyRequest { id: self.last_id, request: Some(request), first_epoch: 0 };
         self.pending.push_back(PendingRequest {
             request,
             on_response,
@@ -85,6 +93,9 @@ impl KeyRequests {
         })?;
         due.due_at = now + ANSWER_TIMEOUT;
         due.was_alone = in_flight == 0;
+        if due.request.first_epoch == 0 && due.is_change() {
+            due.request.first_epoch = self.epoch;
+        }
         Some(due.request.clone())
     }
 
@@ -161,6 +172,17 @@ mod tests {
                 .unwrap();
         }
         frames.len()
+    }
+
+    #[test]
+    fn a_change_keeps_its_first_epoch_on_later_connections() {
+        let mut protocol = DeviceProtocol::new(true, 16);
+        protocol.send_key_request(Request::ChangeAccess(<_>::default()), Callback::new(drop));
+        for epoch in [7, 8] {
+            protocol.start_connection(epoch, 0, 0);
+            let frame = protocol.next_frame(Duration::ZERO).unwrap().frame;
+            assert!(matches!(frame, Some(Frame::KeyRequest(KeyRequest { first_epoch: 7, .. }))));
+        }
     }
 
     #[test]

@@ -268,7 +268,11 @@ fn a_request_about_keys_is_repeated_until_it_is_answered() {
     let (sender, responses) = mpsc::channel();
     let request = Request::Devices(switchboard_api::v1::DevicesRequest { user: "bob".into() });
     protocol.send_key_request(request.clone(), Callback::new(move |it| sender.send(it).unwrap()));
-    let sent = [client_frame::Frame::KeyRequest(KeyRequest { id: 1, request: Some(request) })];
+    let sent = [client_frame::Frame::KeyRequest(KeyRequest {
+        id: 1,
+        request: Some(request),
+        ..Default::default()
+    })];
     assert_eq!(take_frames(&mut protocol, now), sent);
     assert_eq!(take_frames(&mut protocol, now), []);
     let respond = |response| {

@@ -17,7 +17,7 @@ pub(crate) trait BatchResponse {
 
     /// For a response that follows a lost attempt. OVERLOADED would promise that an item has had no
     /// effect, so such items become UNAVAILABLE.
-    fn doubt_refusals(&mut self) {}
+    fn replace_overloaded_with_unavailable(&mut self) {}
 }
 
 macro_rules! batch_responses {
@@ -29,7 +29,7 @@ macro_rules! batch_responses {
                 self.results
             }
 
-            fn doubt_refusals(&mut self) {
+            fn replace_overloaded_with_unavailable(&mut self) {
                 for result in &mut self.results {
                     if result.status() == ItemStatus::Overloaded {
                         result.set_status(ItemStatus::Unavailable);

@@ -106,8 +106,8 @@ impl ClientCore {
         items: Vec<ack_request::Item>,
     ) -> Result<Vec<ack_response::Result>, Error> {
         let wait_ms_max = u32::try_from(wait_max.as_millis()).unwrap_or(u32::MAX);
-        let empties_mailbox = items.iter().any(ack_request::Item::empties_mailbox);
-        let request_id = if empties_mailbox { new_request_id() } else { Bytes::new() };
+        let needs_id = items.iter().any(ack_request::Item::needs_request_id);
+        let request_id = if needs_id { new_request_id() } else { Bytes::new() };
         let request = |items| v1::AckRequest { items, wait_ms_max, request_id: request_id.clone() };
         let rpc = MailboxService::Ack;
         self.call_by_node(rpc, WhenSlow, items, |item| user_of(item.device.as_ref()), request).await

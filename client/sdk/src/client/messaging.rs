@@ -484,7 +484,8 @@ impl Client {
         self.change_access_with_id(items, new_request_id()).await
     }
 
-    pub(crate) async fn change_access_with_id(
+    /// Like [`Self::change_access`], for a caller who repeats the call with its own `request_id`.
+    pub async fn change_access_with_id(
         &self,
         items: Vec<change_access_request::Item>,
         request_id: Bytes,
@@ -548,8 +549,16 @@ impl Client {
         &self,
         report: v1::Report,
     ) -> Result<v1::SubmitReportResponse, Error> {
-        let request =
-            v1::SubmitReportRequest { report: Some(report), request_id: new_request_id() };
+        self.submit_report_with_id(report, new_request_id()).await
+    }
+
+    /// Like [`Self::submit_report`], for a caller who repeats the call with its own `request_id`.
+    pub async fn submit_report_with_id(
+        &self,
+        report: v1::Report,
+        request_id: Bytes,
+    ) -> Result<v1::SubmitReportResponse, Error> {
+        let request = v1::SubmitReportRequest { report: Some(report), request_id };
         self.core
             .call_shard_leader(ReportService::Submit, WhenSlow, request, |request| {
                 request.report.as_ref().map_or(&[], |it| &it.reporter)

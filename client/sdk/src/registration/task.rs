@@ -99,7 +99,7 @@ impl RegistrationTask {
         name: String,
         has_unanswered: &mut bool,
     ) -> (RegisterResponse, LeaseClock) {
-        let request =
+        let mut request =
             RegisterRequest { name, request_id: new_request_id(), ..self.request.clone() };
         let began = Instant::now();
         let mut backoff = self.core.backoff();
@@ -146,6 +146,10 @@ impl RegistrationTask {
                     "no answer".to_owned()
                 }
             };
+            if is_rejected {
+                // The store remembers the refusal under the old id.
+                request.request_id = new_request_id();
+            }
             if is_rejected || began.elapsed() >= REGISTER_QUIET_MAX {
                 let advice = if is_rejected {
                     "Correct the certificate or the settings of this process"

@@ -149,7 +149,7 @@ impl Server {
                 message_ids.iter().for_each(|id| self.store_receipt(&from, &to, id, State::Read));
                 return Some(Frame::ReadAccepted(frames::ReadAccepted { message_ids }));
             }
-            client_frame::Frame::KeyRequest(frames::KeyRequest { id, request }) => {
+            client_frame::Frame::KeyRequest(frames::KeyRequest { id, request, .. }) => {
                 let response = self.answer_key_request(&from, request?).unwrap_or_else(|message| {
                     Response::Error(frames::Error {
                         code: Code::Invalid.into(),

@@ -117,7 +117,7 @@ impl Server {
             client_frame::Frame::Read(read) if is_unreachable(&read.to_user) => {
                 Some(Frame::Error(unavailable(read.message_ids[0].clone())))
             }
-            client_frame::Frame::KeyRequest(KeyRequest { id, request }) => {
+            client_frame::Frame::KeyRequest(KeyRequest { id, request, .. }) => {
                 let user = match request.as_ref()? {
                     Request::Devices(it) => &it.user,
                     Request::Claim(it) => &it.user,

@@ -10,7 +10,7 @@ use switchboard_engine::{
 use switchboard_node::{Forwarder, Replicas, Scope, hash_key, hex};
 use tonic::Status;
 
-use super::call_marks::find_mark_id;
+use super::call_marks::compute_mark_id;
 use crate::errors;
 
 /// Creates, lists and revokes API keys.
@@ -49,7 +49,7 @@ impl ApiKeys {
         let v1::CreateApiKeyRequest { name, scopes, sha256, request_id } = request;
         // The hash is left out, because the store makes a new key for each attempt.
         let call = v1::CreateApiKeyRequest { name: name.clone(), request_id, ..Default::default() };
-        let mark_id = find_mark_id(&self.replicas, request_id, &call);
+        let mark_id = compute_mark_id(&self.replicas, request_id, &call);
         let scopes = parse_scopes(&scopes)?;
         let sha256 = <[u8; 32]>::try_from(sha256.as_ref())
             .map_err(|_| errors::invalid_key_hash_length(sha256.len()))?;

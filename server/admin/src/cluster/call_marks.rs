@@ -13,7 +13,7 @@ use tonic::{Code, Status};
 use crate::errors;
 
 /// The mark of a request with this `request_id`. `None` without an id, and before format 10.
-pub(crate) fn find_mark_id(
+pub(crate) fn compute_mark_id(
     replicas: &Replicas,
     request_id: u64,
     request: &impl Message,

@@ -7,14 +7,14 @@ use switchboard_api::v1::{
     cell_status::State,
     change_cells_request::{Change, Settings},
 };
-use switchboard_engine::{CellId, CellMap, CellPhase, ShardRange};
+use switchboard_engine::{CellId, CellMap, CellPhase, MarkId, ShardRange};
 use switchboard_node::{Forwarder, Replicas, list_shards_of};
 use switchboard_raft::{CellChange, CellReport};
 use tokio::sync::Mutex;
 use tonic::Status;
 
 use super::{
-    call_marks::{find_mark_id, run_once},
+    call_marks::{compute_mark_id, run_once},
     read_points::ReadPoints,
 };
 use crate::errors;
@@ -26,8 +26,9 @@ pub(crate) struct CellCommands {
     replicas: Arc<Replicas>,
     forwarder: Arc<Forwarder>,
     read_points: Arc<ReadPoints>,
-    /// Held from the check of a call's mark until that mark is left.
-    marked_call: Mutex<()>,
+    /// The last call with a mark, and its response. A retry that has waited for a removal needs the lost
+    /// shards from there. The lock is held from the check of a mark until that mark is left.
+    last_call: Mutex<Option<(MarkId, v1::ChangeCellsResponse)>>,
 }
 
 impl CellCommands {
@@ -40,7 +41,7 @@ impl CellCommands {
             replicas: replicas.clone(),
             forwarder: forwarder.clone(),
             read_points: read_points.clone(),
-            marked_call: Mutex::default(),
+            last_call: Mutex::default(),
         })
     }
 
@@ -49,7 +50,7 @@ impl CellCommands {
         &self,
         request: v1::ChangeCellsRequest,
     ) -> Result<v1::ChangeCellsResponse, Status> {
-        if find_mark_id(&self.replicas, request.request_id, &request).is_none() {
+        if self.compute_mark_id(&request).is_none() {
             return self.carry_out(request).await;
         }
         self.forwarder.ask_meta_leader(request, |it| self.change_cells_once(it)).await
@@ -60,11 +61,27 @@ impl CellCommands {
         &self,
         request: v1::ChangeCellsRequest,
     ) -> Result<v1::ChangeCellsResponse, Status> {
-        let _only_call = self.marked_call.lock().await;
+        let mut last_call = self.last_call.lock().await;
         self.replicas.confirm_meta_leadership().await?;
-        let mark_id = find_mark_id(&self.replicas, request.request_id, &request);
+        let mark_id = self.compute_mark_id(&request);
+        if let Some((last_id, response)) = &*last_call
+            && mark_id == Some(*last_id)
+        {
+            return Ok(response.clone());
+        }
         let response = run_once(self.replicas.meta(), mark_id, self.carry_out(request)).await?;
-        Ok(response.unwrap_or_default())
+        let response = response.unwrap_or_default();
+        *last_call = mark_id.map(|id| (id, response.clone()));
+        Ok(response)
+    }
+
+    /// After NEEDS_SPLIT, a caller repeats its move without `refuse_split`. That is still the same call.
+    fn compute_mark_id(&self, request: &v1::ChangeCellsRequest) -> Option<MarkId> {
+        let mut call = request.clone();
+        if let Some(Change::BeginMove(shard_move)) = &mut call.change {
+            shard_move.refuse_split = false;
+        }
+        compute_mark_id(&self.replicas, request.request_id, &call)
     }
 
     async fn carry_out(
@@ -91,7 +108,7 @@ impl CellCommands {
         };
         self.replicas.check_initialized()?;
         self.read_points.catch_up_with_leader(self.replicas.meta()).await?;
-        let changed = self.replicas.raft().change_cells(change).await;
+        let changed = self.replicas.raft().change_cells_with_id(change, request.request_id).await;
         Ok(v1::ChangeCellsResponse { lost_shards: changed.map_err(errors::from_cell_error)? })
     }
 

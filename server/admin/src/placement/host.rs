@@ -17,7 +17,7 @@ use switchboard_raft::NodeId;
 use tonic::Status;
 
 use crate::{
-    cluster::call_marks::{find_mark_id, leave_mark},
+    cluster::call_marks::{compute_mark_id, leave_mark},
     errors,
     inspection::status::NodeStatuses,
     view::summary::find_sickness,
@@ -158,7 +158,7 @@ impl MoveSteps {
     ) -> Result<v1::TransferLeaderResponse, Status> {
         let group = self.replicas.shard_replica(request.shard);
         let group = group.ok_or_else(|| errors::unknown_shard(request.shard))?;
-        let mark_id = find_mark_id(&self.replicas, request.request_id, &request);
+        let mark_id = compute_mark_id(&self.replicas, request.request_id, &request);
         if mark_id.is_some_and(|id| group.shard().marked_status(id).is_some()) {
             return Ok(v1::TransferLeaderResponse {});
         }

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use switchboard_api::{
     device::v1::{
         Error, FileResponse, KeyRequest, KeyResponse, error::Code, file_request::Operation,
@@ -15,6 +16,7 @@ use switchboard_api::{
 };
 use switchboard_process::tasks::spawn;
 use switchboard_sdk::{Error as StoreError, Lane};
+use switchboard_transport::new_request_id;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::ConnectionTask;
@@ -35,7 +37,7 @@ const KEY_REQUEST_RETRY_AFTER: Duration = Duration::from_millis(250);
 impl ConnectionTask {
     /// Answers a key request in a background task.
     pub(super) fn answer_key_request(&mut self, request: KeyRequest) {
-        let KeyRequest { id, request } = request;
+        let KeyRequest { id, request, first_epoch } = request;
         let Some(request) = request else {
             let error =
                 build_error(Code::Invalid, "unknown kind of request about keys", Duration::ZERO);
@@ -58,6 +60,7 @@ impl ConnectionTask {
         let may_reset = self.registration.may_reset;
         let is_backlog =
             handle.is_busy() && lane == Lane::HOME && !matches!(request, Request::File(_));
+        let request_id = derive_request_id(first_epoch, id);
         spawn(async move {
             let _turn = if is_backlog {
                 Some(gateway.store.busy_key_requests.acquire().await)
@@ -65,7 +68,7 @@ impl ConnectionTask {
                 None
             };
             let response = tokio::select! {
-                response = ask_store(&gateway, handle.device_ref(), may_reset, request) => response,
+                response = ask_store(&gateway, handle.device_ref(), may_reset, request, request_id) => response,
                 () = gateway.cells.wait_until_cut_off(lane) => Ok(build_cut_off_response()),
             };
             drop(permit);
@@ -113,6 +116,15 @@ impl ConnectionTask {
     }
 }
 
+/// An id that stays the same when the device repeats its request, also at another gateway. No two
+/// connections of a user have the same epoch.
+fn derive_request_id(first_epoch: u64, id: u64) -> Bytes {
+    if first_epoch == 0 {
+        return new_request_id();
+    }
+    [first_epoch.to_le_bytes(), id.to_le_bytes()].concat().into()
+}
+
 /// The user whose shard answers the request.
 fn find_subject<'a>(request: &'a Request, requester: &'a [u8]) -> &'a [u8] {
     match request {
@@ -142,13 +154,14 @@ async fn ask_store(
     device: DeviceRef,
     may_reset: bool,
     request: Request,
+    request_id: Bytes,
 ) -> Result<Response, StoreError> {
     let client = gateway.store.client();
     Ok(match request {
         Request::Publish(mut request) => {
             request.device = Some(device);
             request.forbids_reset = !may_reset;
-            request.request_id.clear();
+            request.request_id = request_id;
             Response::Publish(client.publish_keys(request).await?)
         }
         Request::Claim(mut request) => {
@@ -170,14 +183,14 @@ async fn ask_store(
         Request::Remove(mut request) => {
             let removed = request.device.unwrap_or_default().device;
             request.device = Some(DeviceRef { device: removed, ..device });
-            request.request_id.clear();
+            request.request_id = request_id;
             Response::Remove(client.remove_device(request).await?)
         }
         Request::ChangeAccess(mut item) => {
             item.user = device.user;
             item.is_from_device = true;
             validate::access_change(&item)?;
-            match client.change_access(vec![item]).await?.pop() {
+            match client.change_access_with_id(vec![item], request_id).await?.pop() {
                 Some(result) if result.status() == ItemStatus::Ok => Response::ChangeAccess(result),
                 result => build_refusal(gateway, result.map(|it| it.status())),
             }
@@ -191,7 +204,7 @@ async fn ask_store(
         }
         Request::Report(mut report) => {
             report.reporter = device.user;
-            match client.submit_report(report).await? {
+            match client.submit_report_with_id(report, request_id).await? {
                 response if response.status() == ItemStatus::Ok => Response::Report(response),
                 response => build_refusal(gateway, Some(response.status())),
             }

@@ -163,7 +163,11 @@ mod tests {
             data: vec![0; 100_000].into(),
             ..<_>::default()
         };
-        let frame = Frame::KeyRequest(KeyRequest { id: 1, request: Some(Request::File(chunk)) });
+        let frame = Frame::KeyRequest(KeyRequest {
+            id: 1,
+            request: Some(Request::File(chunk)),
+            ..Default::default()
+        });
         for halves in 1..=400 {
             if halves % 2 == 0 {
                 throttle.count_received(Some(&frame));

@@ -73,7 +73,7 @@ async fn a_cell_that_hangs_and_is_then_lost_holds_up_no_other_traffic() {
     let request = Some(Request::Devices(DevicesRequest { user: far.clone().into() }));
     with_timeout("the cell is cut off", async {
         loop {
-            let request = KeyRequest { id: 1, request: request.clone() };
+            let request = KeyRequest { id: 1, request: request.clone(), ..Default::default() };
             alice.write_frame(client_frame::Frame::KeyRequest(request)).await;
             let Some(Frame::KeyResponse(answer)) = alice.next_frame().await else { panic!() };
             if matches!(answer.response, Some(Response::Error(it)) if it.message.contains("of this user")) {

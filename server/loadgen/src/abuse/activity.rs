@@ -83,7 +83,13 @@ impl AbuseActivity {
         let id = |item: usize| Bytes::copy_from_slice(&join_id(number, seed ^ item as u64));
         let invented = |item: usize| Bytes::from(format!("invented-{:055x}", seed ^ item as u64));
         let victim = || users.victim(seed as usize);
-        let ask = |request| Frame::KeyRequest(KeyRequest { id: number, request: Some(request) });
+        let ask = |request| {
+            Frame::KeyRequest(KeyRequest {
+                id: number,
+                request: Some(request),
+                ..Default::default()
+            })
+        };
         let send = |to_user, to_device| {
             let body = filler(self.amount(Budget::MessageBytes));
             let ttl_ms = users.ttl.as_millis() as u64;

@@ -149,7 +149,7 @@ async fn greet_friend(users: &Population, pair: usize, hello: Hello) -> io::Resu
         let next = match connection.receive().await? {
             Frame::Welcome(_) => {
                 let request = Some(build_key_upload(filler(1)));
-                client_frame::Frame::KeyRequest(KeyRequest { id: 1, request })
+                client_frame::Frame::KeyRequest(KeyRequest { id: 1, request, ..Default::default() })
             }
             Frame::KeyResponse(_) => client_frame::Frame::Send(Send {
                 message_id: Bytes::copy_from_slice(&join_id(0, !users.run_id)),

@@ -8,6 +8,7 @@ use switchboard_api::v1::{
     user_service_client::UserServiceClient,
 };
 use switchboard_engine::{FORMAT_CALL_MARKS, Formats};
+use switchboard_raft::CellChange;
 use switchboard_store::StoreConfig;
 use tonic::{Code, Request, Status};
 
@@ -124,6 +125,40 @@ async fn late_calls_have_no_effect_after_a_move_to_another_cell() {
     cells::wait_for_owner(&a, 2, "a").await;
     a.server.shutdown().await;
     b.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_late_change_has_no_effect_at_the_cell_that_decides_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let a = cells::start(dir.path(), "a").await;
+    let b = cells::start(dir.path(), "b").await;
+    cells::join(&a, &b).await;
+    let node = a.server.node().replicas.raft().clone();
+    for (request_id, url) in [(1, "tls://old"), (2, "tls://new"), (1, "tls://old")] {
+        let set = CellChange::Set { name: "b".to_owned(), device_urls: vec![url.to_owned()] };
+        let change = async || node.change_cells_with_id(set.clone(), request_id).await.is_ok();
+        wait_until("cell b has answered", change).await;
+    }
+    let listed = cells::list(&b).await.cells;
+    assert_eq!(listed[1].device_urls, ["tls://new"]);
+    drop(node);
+    a.server.shutdown().await;
+    b.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_late_ack_of_an_operator_spares_later_messages() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = start(dir.path()).await;
+    let bob = Some(device("bob", 1));
+    let item = v1::ack_request::Item { device: bob, up_to_seq: 1 << 62, ..Default::default() };
+    let ack = v1::AckRequest { items: vec![item], request_id: id(1), ..Default::default() };
+    for number in 1..=2 {
+        store.enqueue(message("alice", "bob", number, b"hello")).await;
+        store.mailboxes.ack(ack.clone()).await.unwrap();
+    }
+    assert_eq!(fetch_message_ids(&mut store, "bob").await, [2]);
+    store.server.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

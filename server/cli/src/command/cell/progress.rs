@@ -112,7 +112,9 @@ impl CellOperation {
                     .change_cells_with(ChangeCellsRequest { change: Some(change), request_id })
             };
             let message = match begin_move(call).await {
-                Err(Error::Rejected { reason, message }) if reason == "CELL_BUSY" => {
+                Err(Error::Rejected { reason, message })
+                    if matches!(&reason[..], "CELL_BUSY" | "REFUSED_BEFORE") =>
+                {
                     heard_at = Instant::now();
                     // The store remembers the refusal under the old id.
                     request_id = new_request_number();

@@ -1,8 +1,8 @@
 //! Bob blocks Mallory. To show that something never arrives, Alice sends the same after Mallory.
 
 use axum::http::StatusCode;
-use switchboard_api::device::v1::{Send, error::Code, server_frame::Frame};
-use switchboard_api::v1::AccessEntry;
+use switchboard_api::device::v1::{Send, error::Code, key_request::Request, server_frame::Frame};
+use switchboard_api::v1::{AccessEntry, change_access_request::Item};
 use switchboard_harness::{TIMEOUT, parse_json, wait_until};
 
 use super::frame_device::{FrameDevice, entry, message};
@@ -44,6 +44,19 @@ fn after_a_block_no_message_receipt_signal_or_key_claim_reaches_the_user() {
     bob.set_entry(AccessEntry { blocked: Some(false), ..entry("mallory") }).unwrap();
     system.log_in("mallory").send(&message("bob", "sorry")).unwrap();
     assert_eq!(bob.receive_from("mallory").body, "sorry");
+}
+
+#[test]
+fn a_late_copy_of_a_request_to_unblock_undoes_no_later_block() {
+    let system = TestSystem::start(SystemSettings::default());
+    let mut bob = system.log_in("bob");
+    bob.publish_keys().unwrap();
+    let entries = vec![AccessEntry { blocked: Some(false), ..entry("mallory") }];
+    let unblock = Request::ChangeAccess(Item { entries, ..Item::default() });
+    bob.ask_since(7, &unblock).unwrap();
+    bob.block("mallory").unwrap();
+    bob.ask_since(7, &unblock).unwrap();
+    assert_mallory_cannot_reach(&system, &mut bob);
 }
 
 #[test]

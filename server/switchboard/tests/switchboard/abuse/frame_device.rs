@@ -182,9 +182,18 @@ impl FrameDevice {
     }
 
     pub(super) fn ask(&mut self, request: &Request) -> Result<Response, Code> {
+        self.ask_since(0, request)
+    }
+
+    pub(super) fn ask_since(
+        &mut self,
+        first_epoch: u64,
+        request: &Request,
+    ) -> Result<Response, Code> {
         repeat(|| {
             self.write(client_frame::Frame::KeyRequest(KeyRequest {
                 id: 1,
+                first_epoch,
                 request: Some(request.clone()),
             }));
             self.take(|frame| match frame {
@@ -241,7 +250,11 @@ impl FrameDevice {
             ..Default::default()
         });
         self.inbox.clear();
-        self.write(client_frame::Frame::KeyRequest(KeyRequest { id: 1, request: Some(request) }));
+        self.write(client_frame::Frame::KeyRequest(KeyRequest {
+            id: 1,
+            request: Some(request),
+            ..Default::default()
+        }));
         self.take(|frame| Some(frame.clone()))
     }
 
