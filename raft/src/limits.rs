@@ -180,6 +180,8 @@ pub(crate) const HAND_OVER_STEP_PAUSE: Duration = Duration::from_millis(10);
 
 /// How often two cells exchange reports while nothing changes.
 pub(crate) const CELL_REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a node waits for a change of cells. A change may need two rounds of reports.
+pub(crate) const CELL_CHANGE_WAIT_MAX: Duration = Duration::from_secs(7);
 /// The pause between two reports, or two attempts, during a move.
 pub(crate) const CELL_STEP_PAUSE: Duration = Duration::from_millis(25);
 /// A cell without a report after this time is unreachable. It may first wait for a node of its own.

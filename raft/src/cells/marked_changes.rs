@@ -6,11 +6,11 @@ use futures::future::BoxFuture;
 use switchboard_engine::{CellInfo, Command, CommandStatus, FormatFeature, MarkId};
 use tokio::sync::Mutex;
 
-use super::service::CELL_CHANGE_WAIT_MAX;
 use crate::{
     Group,
     cell_client::CellClient,
     cell_protocol::{CellChange, CellError, CellRequest, decode_response, encode_response},
+    limits::CELL_CHANGE_WAIT_MAX,
 };
 
 /// Has `cell` decide on a change. `request_id` is 0 if the call has none.

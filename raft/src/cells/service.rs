@@ -1,11 +1,8 @@
 //! Takes the requests of operators and of other cells to the node that answers them.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
 };
 
 use bytes::Bytes;
@@ -34,13 +31,10 @@ use crate::{
         CellReport, CellRequest, decode_ids, encode_ids, encode_response,
     },
     hand_over::{CopySource, HandOverMonitor},
-    limits::CELL_DEVICE_URLS_MAX,
+    limits::{CELL_CHANGE_WAIT_MAX, CELL_DEVICE_URLS_MAX},
     local_node::{GroupOpener, GroupTable, LocalNode},
     read::Consistency,
 };
-
-/// A change may need two rounds of reports.
-pub(super) const CELL_CHANGE_WAIT_MAX: Duration = Duration::from_secs(7);
 
 /// Answers requests about cells, or forwards them.
 pub(crate) struct CellService {

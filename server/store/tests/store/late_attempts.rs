@@ -8,7 +8,7 @@ use switchboard_api::v1::{
     user_service_client::UserServiceClient,
 };
 use switchboard_engine::{FORMAT_CALL_MARKS, Formats};
-use switchboard_raft::CellChange;
+use switchboard_raft::{CellChange, CellError};
 use switchboard_store::StoreConfig;
 use tonic::{Code, Request, Status};
 
@@ -133,11 +133,15 @@ async fn a_late_change_has_no_effect_at_the_cell_that_decides_it() {
     let a = cells::start(dir.path(), "a").await;
     let b = cells::start(dir.path(), "b").await;
     cells::join(&a, &b).await;
+    cells::wait_for_owner(&a, 0, "a").await;
     let node = a.server.node().replicas.raft().clone();
     for (request_id, url) in [(1, "tls://old"), (2, "tls://new"), (1, "tls://old")] {
         let set = CellChange::Set { name: "b".to_owned(), device_urls: vec![url.to_owned()] };
-        let change = async || node.change_cells_with_id(set.clone(), request_id).await.is_ok();
-        wait_until("cell b has answered", change).await;
+        let answer = wait_for("an answer of cell b", async || {
+            let answer = node.change_cells_with_id(set.clone(), request_id).await;
+            (!matches!(answer, Err(CellError::Unavailable(_)))).then_some(answer)
+        });
+        answer.await.unwrap();
     }
     let listed = cells::list(&b).await.cells;
     assert_eq!(listed[1].device_urls, ["tls://new"]);
