@@ -4,6 +4,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::mem::MaybeUninit;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -12,7 +13,6 @@ use std::time::Duration;
 use memmap2::{MmapMut, UncheckedAdvice};
 use rustix::fs::{FlockOperation, OFlags};
 use rustix::io::Errno;
-use rustix::time::ClockId;
 
 /// Whether to use the calls that only Linux has. `SWITCHBOARD_PORTABLE=1` turns them off, so that
 /// tests on Linux reach the code that other systems run.
@@ -167,12 +167,22 @@ fn count_free_bytes(space: Result<(u64, u64, u64), Errno>) -> io::Result<u64> {
 }
 
 /// Returns a monotonic time that also advances while the machine sleeps.
+///
+/// The time comes from libc, like that of the standard library. rustix bypasses libc, so a program that
+/// replaces libc's clock, such as our simulation, would have two clocks that disagree.
 pub(crate) fn monotonic_time() -> Duration {
     #[cfg(any(target_os = "linux", target_os = "android"))]
-    let now = rustix::time::clock_gettime(ClockId::Boottime);
+    let clock = libc::CLOCK_BOOTTIME;
     #[cfg(not(any(target_os = "linux", target_os = "android")))]
-    let now = rustix::time::clock_gettime(ClockId::Monotonic);
-    Duration::try_from(now).unwrap_or_default()
+    let clock = libc::CLOCK_MONOTONIC;
+    let mut now = MaybeUninit::<libc::timespec>::zeroed();
+    // SAFETY: the call writes one `timespec`. That type has only integers, so the zeros are a valid
+    // value if the call fails.
+    let now = unsafe {
+        libc::clock_gettime(clock, now.as_mut_ptr());
+        now.assume_init()
+    };
+    Duration::new(now.tv_sec as u64, now.tv_nsec as u32)
 }
 
 /// Loads the pages behind `bytes`, a slice of a memory map, so that an unreadable sector is an

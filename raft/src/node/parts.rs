@@ -61,7 +61,7 @@ impl NodeParts {
     ) -> BoxFuture<'static, Result<Arc<Self>, NodeOpenError>> {
         Box::pin(async move {
             options.check()?;
-            if is_restore_unfinished(&options.data_dir) {
+            if is_restore_unfinished(&*options.files, &options.data_dir) {
                 return Err(NodeOpenError::RestoreUnfinished);
             }
             let files = options.files.clone();

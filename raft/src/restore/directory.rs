@@ -85,8 +85,8 @@ impl NodeDirectory {
 }
 
 /// Whether a restore into `dir` is running or was interrupted.
-pub(crate) fn is_restore_unfinished(dir: &Path) -> bool {
-    dir.join(RESTORING_FILE).exists()
+pub(crate) fn is_restore_unfinished(files: &dyn Files, dir: &Path) -> bool {
+    files.list(dir).is_ok_and(|names| names.iter().any(|name| name == RESTORING_FILE))
 }
 
 /// Checks that a directory is missing or empty, as a restore needs it.

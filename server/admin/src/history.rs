@@ -68,7 +68,8 @@ impl HistoryKeeper {
             statuses: statuses.clone(),
             contacts: Mutex::default(),
         });
-        let loaded = history.load(&replicas.raft().options().data_dir);
+        let options = replicas.raft().options();
+        let loaded = history.load(&*options.files, &options.data_dir);
         if let Err(error) = &loaded {
             tracing::warn!(%error, "this node begins without its events");
         }
@@ -190,8 +191,10 @@ impl HistoryKeeper {
 
     async fn save(&self) -> Result<(), HistoryFileError> {
         let history = self.history.clone();
-        let data_dir = self.replicas.raft().options().data_dir.clone();
-        let saved = spawn_blocking(move || history.save(&data_dir)).await;
+        let options = self.replicas.raft().options();
+        let files = options.files.clone();
+        let data_dir = options.data_dir.clone();
+        let saved = spawn_blocking(move || history.save(&*files, &data_dir)).await;
         saved.map_err(std::io::Error::other)?
     }
 }

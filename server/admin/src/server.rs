@@ -72,7 +72,8 @@ async fn launch(
     let address = listener.local_addr().map_err(StoreStartError::cannot_serve)?;
     let credentials = config.accepted.credentials.clone();
     let raft = &config.raft;
-    let peers = PeerNodes::open(raft.node_id, raft.formats, &raft.data_dir, credentials)?;
+    let peers =
+        PeerNodes::open(raft.node_id, raft.formats, &*raft.files, &raft.data_dir, credentials)?;
     let founding_wait = open_node::founding_wait(&config);
     let defers = founding_wait.is_some();
     let (node, has_founded_alone) = open_node::open_node(&config, &peers, address, defers).await?;

@@ -14,7 +14,7 @@ use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use switchboard_api::v1::{self, ClusterEvent};
-use switchboard_engine::Clock;
+use switchboard_engine::{Clock, fs::Files};
 use switchboard_raft::NodeId;
 use switchboard_service::{grpc::Caller, log_lines::printable_line};
 use tonic::Status;
@@ -204,14 +204,14 @@ impl ClusterHistory {
     }
 
     /// Adds the events that [`Self::save`] has written. Blocks.
-    pub fn load(&self, data_dir: &Path) -> Result<(), HistoryFileError> {
-        self.merge(file::read(data_dir)?);
+    pub fn load(&self, files: &dyn Files, data_dir: &Path) -> Result<(), HistoryFileError> {
+        self.merge(file::read(files, data_dir)?);
         Ok(())
     }
 
     /// Blocks.
-    pub fn save(&self, data_dir: &Path) -> Result<(), HistoryFileError> {
-        file::write(data_dir, self.list(0).events)
+    pub fn save(&self, files: &dyn Files, data_dir: &Path) -> Result<(), HistoryFileError> {
+        file::write(files, data_dir, self.list(0).events)
     }
 }
 

@@ -38,7 +38,7 @@ use switchboard_api::{
         peer_service_client::PeerServiceClient,
     },
 };
-use switchboard_engine::{Formats, GroupId, NodeInfo};
+use switchboard_engine::{Formats, GroupId, NodeInfo, fs::Files};
 use switchboard_raft::{
     HandOverProgress, NodeId, PeerRequest, PeerResponse, RaftVote, SnapshotFile, Transport,
     TransportError,
@@ -110,10 +110,11 @@ impl PeerNodes {
     pub fn open(
         node_id: NodeId,
         formats: Formats,
+        files: &dyn Files,
         data_dir: &Path,
         credentials: Credentials,
     ) -> Result<Arc<Self>, MembershipFileError> {
-        let membership = Membership::load(data_dir)?.map(Arc::new);
+        let membership = Membership::load(files, data_dir)?.map(Arc::new);
         Ok(Arc::new(Self {
             node_id,
             formats,

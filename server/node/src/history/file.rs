@@ -4,7 +4,7 @@ use std::{io, path::Path};
 
 use serde::{Deserialize, Serialize};
 use switchboard_api::v1::ClusterEvent;
-use switchboard_engine::fs::{RealFiles, read_whole, write_atomic};
+use switchboard_engine::fs::{Files, read_whole, write_atomic};
 
 /// Maximum size of the file of events.
 const EVENTS_FILE_BYTES_MAX: usize = 16 << 20;
@@ -45,8 +45,11 @@ struct EventFields {
     count: u64,
 }
 
-pub(super) fn read(data_dir: &Path) -> Result<Vec<ClusterEvent>, HistoryFileError> {
-    let bytes = match read_whole(&RealFiles, &data_dir.join(FILE_NAME), EVENTS_FILE_BYTES_MAX) {
+pub(super) fn read(
+    files: &dyn Files,
+    data_dir: &Path,
+) -> Result<Vec<ClusterEvent>, HistoryFileError> {
+    let bytes = match read_whole(files, &data_dir.join(FILE_NAME), EVENTS_FILE_BYTES_MAX) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         read => read?,
     };
@@ -58,8 +61,12 @@ pub(super) fn read(data_dir: &Path) -> Result<Vec<ClusterEvent>, HistoryFileErro
     Ok(stored.into_iter().map(|StoredEvent(event)| event).collect())
 }
 
-pub(super) fn write(data_dir: &Path, events: Vec<ClusterEvent>) -> Result<(), HistoryFileError> {
+pub(super) fn write(
+    files: &dyn Files,
+    data_dir: &Path,
+    events: Vec<ClusterEvent>,
+) -> Result<(), HistoryFileError> {
     let events = Vec::from_iter(events.into_iter().map(StoredEvent));
     let json = serde_json::to_vec(&EventsFile { version: VERSION, events })?;
-    Ok(write_atomic(&RealFiles, data_dir, FILE_NAME, &json)?)
+    Ok(write_atomic(files, data_dir, FILE_NAME, &json)?)
 }

@@ -1,6 +1,6 @@
 use std::{fs, time::Duration};
 
-use switchboard_engine::ManualClock;
+use switchboard_engine::{ManualClock, fs::RealFiles};
 
 use super::*;
 
@@ -69,15 +69,18 @@ fn the_file_keeps_its_form_and_an_unknown_version_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join(file::FILE_NAME);
     let [(saved, _), (loaded, _)] = [1, 1].map(new_history);
-    loaded.load(dir.path()).unwrap();
+    loaded.load(&RealFiles, dir.path()).unwrap();
     saved.record(EventKind::Backup.event("done").by("anna"));
-    saved.save(dir.path()).unwrap();
+    saved.save(&RealFiles, dir.path()).unwrap();
     let golden = r#"{"version":1,"events":[{"node_id":1,"kind":"backup","text":"done","caller":"anna","api_key_id":"","error":"","first_at_ms":5000,"at_ms":5000,"count":1}]}"#;
     assert_eq!(fs::read_to_string(&path).unwrap(), golden);
-    loaded.load(dir.path()).unwrap();
+    loaded.load(&RealFiles, dir.path()).unwrap();
     assert_eq!(loaded.list(0).events, saved.list(0).events);
     fs::write(&path, r#"{"version":2,"events":{}}"#).unwrap();
-    assert!(matches!(loaded.load(dir.path()), Err(HistoryFileError::UnknownVersion(2))));
+    assert!(matches!(
+        loaded.load(&RealFiles, dir.path()),
+        Err(HistoryFileError::UnknownVersion(2))
+    ));
     fs::write(&path, "{").unwrap();
-    assert!(matches!(loaded.load(dir.path()), Err(HistoryFileError::Damaged(_))));
+    assert!(matches!(loaded.load(&RealFiles, dir.path()), Err(HistoryFileError::Damaged(_))));
 }

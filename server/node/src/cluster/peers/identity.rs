@@ -169,8 +169,10 @@ mod tests {
         let members = vec![NodeInfo { node_id: 2, address, disk_id: [2; 16] }];
         let membership = Membership { cluster_id: [7; 16], as_of: 0, members };
         let dir = tempfile::tempdir().expect("a directory");
-        let peers = PeerNodes::open(1, Formats::OF_THIS_BUILD, dir.path(), Credentials::default())
-            .expect("an empty directory opens");
+        let files = switchboard_engine::fs::RealFiles;
+        let peers =
+            PeerNodes::open(1, Formats::OF_THIS_BUILD, &files, dir.path(), Credentials::default())
+                .expect("an empty directory opens");
         peers.table.write().membership = Some(Arc::new(membership));
         peers.connect([1; 16]);
         while !peers.is_connected(2) {

@@ -12,13 +12,13 @@
 //! the one with the higher index is newer. The file is replaced as a whole (temporary file, sync,
 //! rename) before the node acts as a member.
 
-use std::{fs, io, path::Path};
+use std::{io, path::Path};
 
 use serde::{Deserialize, Serialize};
 use switchboard_api::v1;
 use switchboard_engine::{
     NodeInfo,
-    fs::{Files, write_atomic},
+    fs::{Files, read_whole, write_atomic},
 };
 use switchboard_raft::NodeId;
 
@@ -27,6 +27,7 @@ use crate::hex;
 /// The file's name in the data directory.
 pub(crate) const FILE_NAME: &str = "peers.json";
 const VERSION: u32 = 1;
+const FILE_BYTES_MAX: usize = 16 << 20;
 
 /// Why the list of cluster members cannot be read or written.
 #[derive(Debug, thiserror::Error)]
@@ -116,8 +117,11 @@ impl Membership {
     }
 
     /// Loads the membership from a data directory; `None` if the node belongs to no cluster.
-    pub(crate) fn load(data_dir: &Path) -> Result<Option<Self>, MembershipFileError> {
-        match fs::read(data_dir.join(FILE_NAME)) {
+    pub(crate) fn load(
+        files: &dyn Files,
+        data_dir: &Path,
+    ) -> Result<Option<Self>, MembershipFileError> {
+        match read_whole(files, &data_dir.join(FILE_NAME), FILE_BYTES_MAX) {
             Ok(bytes) => Self::parse(&bytes).map(Some),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(MembershipFileError::from_io_error(data_dir, &error)),
@@ -174,6 +178,8 @@ fn parse_id(text: &str) -> Option<[u8; 16]> {
 
 #[cfg(test)]
 mod tests {
+    use switchboard_engine::fs::RealFiles;
+
     use super::*;
 
     fn membership() -> Membership {
@@ -189,9 +195,9 @@ mod tests {
     #[test]
     fn a_saved_membership_is_loaded_again() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(Membership::load(dir.path()).unwrap().is_none());
-        membership().save(&switchboard_engine::fs::RealFiles, dir.path()).unwrap();
-        let loaded = Membership::load(dir.path()).unwrap().expect("the file exists");
+        assert!(Membership::load(&RealFiles, dir.path()).unwrap().is_none());
+        membership().save(&RealFiles, dir.path()).unwrap();
+        let loaded = Membership::load(&RealFiles, dir.path()).unwrap().expect("the file exists");
         assert!(loaded.has_same_members(&membership()) && loaded.as_of == 7);
         assert_eq!(membership().member(3).map(|member| member.node_id), Some(3));
     }
@@ -199,8 +205,8 @@ mod tests {
     #[test]
     fn the_error_for_an_unreadable_file_names_the_directory() {
         let dir = tempfile::tempdir().unwrap();
-        fs::create_dir(dir.path().join(FILE_NAME)).unwrap();
-        let Err(MembershipFileError::Io(cause)) = Membership::load(dir.path()) else {
+        std::fs::create_dir(dir.path().join(FILE_NAME)).unwrap();
+        let Err(MembershipFileError::Io(cause)) = Membership::load(&RealFiles, dir.path()) else {
             panic!("a directory cannot be read as a file");
         };
         assert!(cause.to_string().contains(dir.path().to_str().unwrap()), "{cause}");
