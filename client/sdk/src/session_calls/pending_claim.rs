@@ -88,15 +88,14 @@ impl Drop for PendingClaim {
 
 impl ClaimAttempt {
     async fn take_back(self, calls: &SessionCalls) {
+        if CLAIM_NOT_CANCELLED.is_planted() {
+            return;
+        }
         let Self { claim, ticket } = self;
         // The ticket keeps the results of its whole batch in memory, so it ends as soon as it can.
         let attempt_ends = async move { drop(ticket.wait().await) };
-        let cancel = async {
-            !CLAIM_NOT_CANCELLED.is_planted()
-                && calls.cancel_claim(&claim).await == Ok(ItemStatus::Ok)
-        };
-        let ((), is_cancelled) = tokio::join!(attempt_ends, cancel);
-        if !is_cancelled {
+        let ((), cancelled) = tokio::join!(attempt_ends, calls.cancel_claim(&claim));
+        if cancelled != Ok(ItemStatus::Ok) {
             calls.search_and_release(&claim).await;
         }
     }

@@ -23,6 +23,7 @@ use switchboard_engine::{
     CancelClaim, Claim, ClaimReply, ClaimWithToken, Command, CommandStatus, DeviceId,
     FormatFeature, MarkId, MetaState, Position, Reply, SessionRecord, Shard,
     limits::{DATED_GENERATION_MIN, SHORT_PUSH_TOKEN_BYTES_MAX},
+    planted::PlantedBug,
 };
 use switchboard_node::{BatchProposal, ProposalFailure, Replicas};
 use switchboard_wire::decode_device;
@@ -36,6 +37,9 @@ use crate::{
     batch_items::{ShardItems, divide_by_led_shard, find_shard, status_of},
     convert, errors, limits,
 };
+
+/// A repeated claim leaves no mark, so its first attempt can still run.
+const REPEATED_CLAIM_UNMARKED: PlantedBug = PlantedBug("repeated-claim-unmarked");
 
 /// Claims and releases the sessions of devices whose shards this node leads.
 pub(crate) struct Sessions {
@@ -218,7 +222,7 @@ impl Sessions {
             for position in &shard.positions {
                 let item = &mut claims[*position];
                 let waited = waited + Duration::from_millis(item.waited_ms.into());
-                if has_marks && !waited.is_zero() {
+                if has_marks && !waited.is_zero() && !REPEATED_CLAIM_UNMARKED.is_planted() {
                     item.mark = MarkId::of_claim(&item.claim);
                 }
                 let session = sessions[*position];
