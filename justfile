@@ -129,6 +129,10 @@ dev *args:
 replay file *args:
     scripts/replay-dev {{file}} {{args}}
 
+# The whole system from one seed: just simulate [--seed 7] [--seeds 300] [--log info].
+simulate *args:
+    cargo run --release -p switchboard-simulation -- {{args}}
+
 # Faults under traffic, as root: just faults --list-scenarios, just faults --scenario lost-disk.
 faults *args:
     cargo build --release -p switchboard -p switchboard-benches

@@ -24,13 +24,25 @@ use crate::testbed::{TestCell, TestHost};
 
 pub(super) use accident_run::AccidentRun;
 pub(super) use accidents::check_accidents;
-pub(super) use coverage::{ensure_histories_were_checked, ensure_histories_were_decided};
-pub(super) use histories::check_histories;
+pub use coverage::ensure_histories_were_checked;
+pub(super) use coverage::ensure_histories_were_decided;
+pub use histories::check_histories;
 pub(super) use logins::DeviceLogins;
 pub(super) use service::{EventWebhook, ServiceClients, ServiceFigures};
 pub(super) use sessions::check_sessions;
-pub(super) use traffic::{DeviceTraffic, USERS_PER_GROUP, user_name};
+pub use traffic::DeviceTraffic;
+pub(super) use traffic::{USERS_PER_GROUP, user_name};
+pub use values::check_value_round;
 pub(super) use values::{check_values, create_password};
+
+/// Decides which calls the clients of histories make, and how many.
+#[derive(Clone, Copy, Debug)]
+pub struct ClientLoad {
+    /// The seed of the run.
+    pub seed: u64,
+    /// The rate of the devices. The rates of other clients are multiples of it.
+    pub messages_per_second: u64,
+}
 
 pub(crate) fn first_device(user: &str) -> DeviceRef {
     DeviceRef { user: user.to_owned().into(), device: 1 }

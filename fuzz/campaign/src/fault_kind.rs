@@ -15,8 +15,6 @@ pub(super) enum FaultKind {
     PacketLoss,
     /// The link of a host has delay, jitter and little bandwidth
     SlowLink,
-    /// The clock of a host steps forward or back, and later returns
-    ClockStep,
     /// Beside the cluster, the clocks of one node, three nodes and one of three cells are wrong
     WrongClocks,
     /// One or two processes get SIGKILL
@@ -87,8 +85,6 @@ pub(super) enum FaultKind {
     Backup,
     /// A messenger beside the cluster is restored from its backups in any order, with trials
     Restores,
-    /// The leaderships of all shards are transferred
-    TransferLeaders,
     /// One mailbox gets more messages than it may hold
     Flood,
 }
@@ -97,7 +93,6 @@ pub(super) enum FaultKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FaultLane {
     Network,
-    Clocks,
     /// Processes with their disks.
     Servers,
 }
@@ -117,7 +112,6 @@ impl FaultKind {
             Self::Partition | Self::FlappingLinks | Self::PacketLoss | Self::SlowLink => {
                 FaultLane::Network
             }
-            Self::ClockStep => FaultLane::Clocks,
             _ => FaultLane::Servers,
         }
     }
@@ -145,7 +139,7 @@ impl FaultKind {
     /// chat process, or else suspend the service themselves.
     pub(super) fn suspends_service(self) -> bool {
         use FaultKind::*;
-        let harms_any_host = matches!(self, FlappingLinks | PacketLoss | SlowLink | ClockStep);
+        let harms_any_host = matches!(self, FlappingLinks | PacketLoss | SlowLink);
         let harms_several = matches!(self, LostWrites | SplitShards | DeadGateway);
         // The processes beside the cluster compete with it for the machine.
         harms_any_host || harms_several || self.kills_all_replicas() || self.is_beside()
@@ -188,14 +182,14 @@ impl FaultKind {
         use FaultKind::*;
         match self {
             Partition | FlappingLinks | PacketLoss | SlowLink => "network",
-            ClockStep => "clocks",
             Kill | KillBeforeSilence | Restart | Pause | DeadGateway | SickNode | EachSickness
             | LostNode | EachLoss => "processes",
             PowerCut | CheckpointCut | Blackout | LostWrites | FullDisk | SlowDisk
             | FailingDisk | FlippedBit | DamagedSegment | LostDisk | NoDescriptors
             | ShortenedFile | ForgottenSingle | OldDisk | NewAddresses => "disks",
-            ReplaceNode | GrowShrink | MoveShard | SplitShards | MoveCells | Backup
-            | TransferLeaders | Flood => "operations",
+            ReplaceNode | GrowShrink | MoveShard | SplitShards | MoveCells | Backup | Flood => {
+                "operations"
+            }
             WrongClocks | OneNode | ThreeCells | LoseCells | Restores => "beside",
         }
     }

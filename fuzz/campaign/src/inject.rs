@@ -28,26 +28,13 @@ use rand::rngs::StdRng;
 use self::side::SideContext;
 use crate::clients::{DeviceLogins, DeviceTraffic, ServiceClients};
 use crate::fault_kind::{FaultKind, FaultTarget};
-use crate::limits::WRONG_CLOCK_MS;
 use crate::results::{Guarantee, SeedJournal};
-use crate::testbed::{ClusterOperator, HostClocks, SIDE_DISK, ServerSet, TestHost};
+use crate::testbed::{ClusterOperator, SIDE_DISK, ServerSet, TestHost};
 
 pub(super) use network::inject_network_fault;
 
-/// The sizes of clock steps, in seconds.
-const CLOCK_STEPS: [i64; 4] = [2, 60, 3_600, 86_400];
 /// The words with which a command reports that the cluster has refused it.
 const REFUSAL: &str = "the store refused the request";
-
-pub(super) fn step_clock(clocks: &HostClocks, random: &mut StdRng) -> Result<String> {
-    let [store, chat, gateway] = clocks.hosts;
-    let host = choose(&[store, store, store, chat, gateway], random);
-    let seconds = choose(&CLOCK_STEPS, random) * if random.random() { 1 } else { -1 };
-    clocks.set_offset(host, seconds)?;
-    sleep_within(WRONG_CLOCK_MS, random);
-    clocks.set_offset(host, 0)?;
-    Ok(format!("the clock of {host} steps by {seconds:+} s"))
-}
 
 /// Injects one fault into processes, disks or the membership.
 pub(crate) struct ServerFaultInjector<'a> {
@@ -94,7 +81,6 @@ impl ServerFaultInjector<'_> {
             FaultKind::LoseCells => self.inject_beside(side::lose_cells),
             FaultKind::Backup => self.back_up_and_restore(),
             FaultKind::Restores => self.restore_in_any_order(),
-            FaultKind::TransferLeaders => self.transfer_leaders(),
             FaultKind::Flood => self.flood_mailbox(),
             _ => bail!("{kind:?} needs more than the servers"),
         }

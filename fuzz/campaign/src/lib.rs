@@ -21,11 +21,10 @@
 //! |---|---|---|
 //! | `stale-read` | `partition` | 3. Linearizable per user |
 //! | `answer-before-sync` | `blackout` | 3, 7 and 9 |
-//! | `own-clock`, `apply-by-wall-clock` | `clock-step` | 4. Replicas agree |
 //! | `restore-without-date`, `copy-owns-files`, `backup-not-noted` | `restores` | Backups |
 //! | `cut-link-goes-unseen` | `each-sickness` | One sick node harms nobody |
 //! | `first-node-only` | `lost-node` | A sound majority accepts sends |
-//! | `release-given-up` | any, such as `transfer-leaders` | The directory knows who is connected |
+//! | `release-given-up` | any, such as `kill` | The directory knows who is connected |
 //! | `silent-watch` | `lost-node` | Watches know who is connected |
 //! | `no-sweep` | `dead-gateway`, if it kills, as with `--seed 2` | The webhook knows who is connected |
 //! | `claim-ignored` | `forgotten-single` | Harmful commands are refused |
@@ -74,6 +73,16 @@ mod schedule;
 mod seed_run;
 mod shard_traffic;
 mod testbed;
+
+/// The clients that check guarantees without a testbed. The simulation of the whole system runs them too.
+pub mod checks {
+    pub use crate::clients::{
+        ClientLoad, DeviceTraffic, check_histories, check_value_round,
+        ensure_histories_were_checked,
+    };
+    pub use crate::limits::{DELIVERY_TIMEOUT, PRESENCE_TIMEOUT, RECOVERY_TIMEOUT, SEND_TIMEOUT};
+    pub use crate::results::{Guarantee, SeedJournal, SeedRecord};
+}
 
 pub use args::{CampaignArgs, PlotFaultsArgs};
 pub use campaign::{plot_campaigns, run_campaign};

@@ -35,8 +35,6 @@ pub(super) const MAJORITY_OUTAGE_MS: Range<u64> = 100..2_500;
 pub(super) const SPLIT_KILL_PAUSE_MS: Range<u64> = 0..300;
 /// The operator tries to abort one in this many moves between cells.
 pub(super) const ABORTED_MOVE_ONE_IN: u32 = 6;
-/// How long a clock is wrong. Nodes read each other's clocks once a second.
-pub(super) const WRONG_CLOCK_MS: Range<u64> = 3_000..12_000;
 /// Delay of each fault after the start of its episode.
 pub(super) const FAULT_DELAY_MS: Range<u64> = 0..2_000;
 /// Time without faults between two episodes.
@@ -63,9 +61,9 @@ pub(super) const KILL_WAIT_MAX: Duration = Duration::from_secs(3);
 pub(super) const SILENT_LOSS_WAIT_MAX: Duration = Duration::from_secs(6);
 
 /// While a sound majority is connected, a send is accepted within this time.
-pub(super) const SEND_TIMEOUT: Duration = Duration::from_secs(10);
+pub const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// This long after an episode, directory, watches and webhook agree with who is connected.
-pub(super) const PRESENCE_TIMEOUT: Duration = Duration::from_secs(10);
+pub const PRESENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A poll of these views that takes longer counts as this, because the machine may have stalled.
 pub(super) const PRESENCE_POLL_COUNTED_MAX: Duration = Duration::from_secs(1);
 /// How often senders and visitors look at their timers.
@@ -84,7 +82,7 @@ pub(super) const LINK_RETRY_PAUSE: Duration = Duration::from_millis(200);
 pub(super) const OWN_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long the system may take to become healthy, and an operator's step to succeed.
-pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
+pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the traffic may take to complete after the last fault.
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
 /// Interval at which a condition is checked while the campaign waits for it.
@@ -92,14 +90,11 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A server exits at most 25 s after SIGTERM.
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Guarantee 7: a connected device gets a message within this time.
-pub(super) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
+pub const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Guarantee 4: how far log time may be ahead of the true time.
 pub(super) const LOG_TIME_AHEAD_MS_MAX: u64 = 700;
 /// Guarantee 2: how far log time may be behind the true time, while all clocks are right.
 pub(super) const LOG_TIME_BEHIND_MS_MAX: u64 = 1_000;
-/// How long log time may lag after a step of a clock. If only two clocks are known, it follows the
-/// slower one, and catches up 20 s after that clock is right again.
-pub(super) const CLOCK_STEP_EFFECT: Duration = Duration::from_secs(60);
 /// Guarantee 11: how long nodes may take to apply the end of an incarnation.
 pub(super) const HIDING_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a client that checks sessions waits for a login.

@@ -6,8 +6,8 @@ mod journal;
 mod record;
 mod summary;
 
-pub(super) use guarantee::Guarantee;
+pub use guarantee::Guarantee;
 pub(super) use html::render_report;
-pub(super) use journal::SeedJournal;
-pub(super) use record::SeedRecord;
+pub use journal::SeedJournal;
+pub use record::SeedRecord;
 pub(super) use summary::CampaignSummary;

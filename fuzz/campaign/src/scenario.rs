@@ -13,7 +13,7 @@ use crate::schedule::{FaultEpisode, ScheduledFault};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Scenario {
-    /// Overlapping faults of network, clocks, processes and disks; the default of --short
+    /// Overlapping faults of network, processes and disks; the default of --short
     Mixed,
     /// All clocks of one node, of three nodes and of one of three cells are wrong
     WrongClocks,
@@ -49,8 +49,6 @@ pub(crate) enum Scenario {
     StoreKills,
     /// Stores, chat processes and gateways are killed while messages are in flight
     ProcessKills,
-    /// Stores are cut off, paused, killed and restarted while clients record histories
-    Linearizability,
     /// Devices are restored, copied, reinstalled and stolen while servers are killed and cut off
     DeviceAccidents,
 }
@@ -66,7 +64,7 @@ impl Scenario {
         match self {
             Self::Mixed => &[
                 &[(SlowLink, Any), (KillBeforeSilence, Any)],
-                &[(ClockStep, Any), (Blackout, Any)],
+                &[(Blackout, Any)],
                 &[(Partition, Any), (FlippedBit, Any)],
             ],
             Self::WrongClocks => &[&[(WrongClocks, Any)]],
@@ -109,12 +107,6 @@ impl Scenario {
                 &[(Kill, Gateways)],
             ],
             Self::DeviceAccidents => &[&[(Kill, Any)], &[(Partition, Any)]],
-            Self::Linearizability => &[
-                &[(Partition, Any)],
-                &[(Pause, Stores)],
-                &[(Partition, Any), (Kill, Stores)],
-                &[(Restart, Stores)],
-            ],
         }
     }
 
@@ -127,7 +119,6 @@ impl Scenario {
             Self::MoveShard | Self::StoreKills | Self::ProcessKills | Self::DeviceAccidents => 5,
             Self::DiskAccidents => 5,
             Self::Identity | Self::WrongClocks | Self::OneNode | Self::ThreeCells => 3,
-            Self::Linearizability => 15,
         }
     }
 
@@ -139,7 +130,6 @@ impl Scenario {
             for &(kind, target) in *faults {
                 let lane = match kind.lane() {
                     FaultLane::Network => &mut episode.network,
-                    FaultLane::Clocks => &mut episode.clocks,
                     FaultLane::Servers => &mut episode.servers,
                 };
                 *lane = Some(ScheduledFault { kind, target, seed: random.random() });
@@ -162,7 +152,7 @@ mod tests {
     fn no_fault_of_a_scenario_displaces_another_and_an_exclusive_one_is_alone() {
         for scenario in Scenario::value_variants() {
             for (faults, episode) in scenario.round(false).iter().zip(scenario.episodes(1, false)) {
-                let scheduled = [episode.network, episode.clocks, episode.servers];
+                let scheduled = [episode.network, episode.servers];
                 assert_eq!(scheduled.iter().flatten().count(), faults.len(), "{scenario:?}");
                 let has_exclusive = faults.iter().any(|(kind, _)| kind.is_exclusive());
                 assert!(!has_exclusive || faults.len() == 1, "{scenario:?}");

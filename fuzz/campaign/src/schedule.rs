@@ -10,9 +10,8 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::fault_kind::{FaultKind, FaultLane, FaultTarget};
 
-/// The share of episodes with a fault of the network, and with one of a clock.
+/// The share of episodes with a fault of the network.
 const NETWORK_SHARE: f64 = 0.6;
-const CLOCKS_SHARE: f64 = 0.25;
 /// The share of episodes that leave the servers alone, so that only the network fails.
 const NETWORK_ONLY_SHARE: f64 = 0.2;
 /// The share of episodes beside the cluster. They are long, and take about a quarter of the time.
@@ -38,13 +37,12 @@ impl ScheduledFault {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct FaultEpisode {
     pub(super) network: Option<ScheduledFault>,
-    pub(super) clocks: Option<ScheduledFault>,
     pub(super) servers: Option<ScheduledFault>,
 }
 
 impl FaultEpisode {
     fn kinds(self) -> impl Iterator<Item = FaultKind> {
-        [self.network, self.clocks, self.servers].into_iter().flatten().map(|fault| fault.kind)
+        [self.network, self.servers].into_iter().flatten().map(|fault| fault.kind)
     }
 
     /// Faults that overlap may harm a majority together.
@@ -90,7 +88,6 @@ impl FaultDeck {
 pub(super) struct FaultSchedule {
     random: StdRng,
     network: FaultDeck,
-    clocks: FaultDeck,
     servers: FaultDeck,
     beside: FaultDeck,
 }
@@ -101,7 +98,6 @@ impl FaultSchedule {
         Self {
             random: StdRng::seed_from_u64(seed),
             network: deck(FaultLane::Network),
-            clocks: deck(FaultLane::Clocks),
             servers: deck(FaultLane::Servers),
             beside: FaultDeck::new(kinds, FaultKind::is_beside),
         }
@@ -115,13 +111,12 @@ impl FaultSchedule {
 
     pub(super) fn next_episode(&mut self) -> FaultEpisode {
         let random = &mut self.random;
-        let others = [&self.network, &self.clocks, &self.servers];
+        let others = [&self.network, &self.servers];
         let has_others = others.iter().any(|deck| !deck.kinds.is_empty());
         if let Some(fault) = self.beside.deal(if has_others { BESIDE_SHARE } else { 1.0 }, random) {
             return FaultEpisode { servers: Some(fault), ..FaultEpisode::default() };
         }
         let network = self.network.deal(NETWORK_SHARE, random);
-        let clocks = self.clocks.deal(CLOCKS_SHARE, random);
         let servers_share =
             if network.is_some() { 1.0 - NETWORK_ONLY_SHARE / NETWORK_SHARE } else { 1.0 };
         let servers = self.servers.deal(servers_share, random);
@@ -129,7 +124,7 @@ impl FaultSchedule {
             Some(fault) if fault.kind.is_exclusive() => {
                 FaultEpisode { servers, ..FaultEpisode::default() }
             }
-            _ => FaultEpisode { network, clocks, servers },
+            _ => FaultEpisode { network, servers },
         }
     }
 }
@@ -148,7 +143,7 @@ mod tests {
     }
 
     fn kinds_of(episodes: &[FaultEpisode]) -> Vec<FaultKind> {
-        let faults = episodes.iter().flat_map(|it| [it.network, it.clocks, it.servers]).flatten();
+        let faults = episodes.iter().flat_map(|it| [it.network, it.servers]).flatten();
         faults.map(|fault| fault.kind).collect::<BTreeSet<_>>().into_iter().collect()
     }
 

@@ -5,18 +5,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use super::clients::{
-    DeviceLogins, DeviceTraffic, EventWebhook, ServiceClients, check_accidents, check_histories,
-    check_sessions, check_values, ensure_histories_were_checked, ensure_histories_were_decided,
+    ClientLoad, DeviceLogins, DeviceTraffic, EventWebhook, ServiceClients, check_accidents,
+    check_histories, check_sessions, check_values, ensure_histories_were_checked,
+    ensure_histories_were_decided,
 };
 use super::fault_kind::{FaultKind, FaultTarget};
-use super::inject::{ServerFaultInjector, inject_network_fault, step_clock};
+use super::inject::{ServerFaultInjector, inject_network_fault};
 use super::limits::{CALM_MS, EXTRA_ROUNDS_MAX, FAULT_DELAY_MS, SESSION_CHECK_PAUSE};
 use super::plan::{EpisodeSource, SeedPlan};
 use super::results::{Guarantee, SeedJournal, SeedRecord};
@@ -53,13 +53,11 @@ struct SeedClients {
     logins: DeviceLogins,
     traffic: DeviceTraffic,
     journal: Arc<SeedJournal>,
-    last_clock_step: Mutex<Option<Instant>>,
     is_ending: AtomicBool,
 }
 
 struct SeedRun {
     network: HostNetwork,
-    clocks: HostClocks,
     servers: ServerSet,
     clients: Arc<SeedClients>,
     webhook: EventWebhook,
@@ -72,9 +70,9 @@ impl SeedRun {
     fn start(plan: &SeedPlan, runtime: &Handle, service_runtime: &Handle) -> Result<Self> {
         let mut random = StdRng::seed_from_u64(plan.seed);
         let network = HostNetwork::create()?;
-        let clocks = HostClocks::create(&mut random)?;
+        let clocks = HostClocks::create()?;
         let webhook = EventWebhook::start(service_runtime)?;
-        let mut servers = ServerSet::create(plan, clocks.clone())?;
+        let mut servers = ServerSet::create(plan, clocks)?;
         let operator = ClusterOperator::install(&mut servers, plan.shards, runtime)?;
         let journal = Arc::new(SeedJournal::new(SeedRecord::new(plan)));
         let clients = Arc::new(SeedClients {
@@ -83,10 +81,9 @@ impl SeedRun {
             logins: DeviceLogins::load()?,
             traffic: DeviceTraffic::new(random.random(), journal.clone()),
             journal,
-            last_clock_step: Mutex::default(),
             is_ending: AtomicBool::new(false),
         });
-        Ok(Self { network, clocks, servers, clients, webhook, service: None, random })
+        Ok(Self { network, servers, clients, webhook, service: None, random })
     }
 
     fn run(mut self) -> SeedRecord {
@@ -178,9 +175,6 @@ impl SeedRun {
             if episode.suspends_service() {
                 journal.suspend_service();
             }
-            if episode.clocks.is_some() {
-                *clients.last_clock_step.lock() = Some(Instant::now());
-            }
             self.inject(episode)?;
             self.check_recovery(episode.kills_all_replicas())?;
             operator.check_replicas(TestCell::First, journal, false)?;
@@ -191,7 +185,7 @@ impl SeedRun {
 
     /// Injects the faults of an episode, each on its own thread.
     fn inject(&mut self, episode: FaultEpisode) -> Result<()> {
-        let Self { network, clocks, servers, clients, service, .. } = self;
+        let Self { network, servers, clients, service, .. } = self;
         let SeedClients { operator, logins, traffic, journal, .. } = &**clients;
         let service = service.as_ref().context("the clients of the service have not started")?;
         let stores = servers.stores();
@@ -228,15 +222,10 @@ impl SeedRun {
                     inject_network_fault(kind, network, &stores, journal, random)
                 })
             });
-            let in_clocks = scope.spawn(|| {
-                run_fault(episode.clocks, journal, |_, random| step_clock(clocks, random))
-            });
             run_fault(episode.servers, journal, |kind, random| {
                 inject_in_servers(kind, random, None)
             })?;
-            [in_network, in_clocks].into_iter().try_for_each(|thread| {
-                thread.join().map_err(|_| anyhow!("a fault has panicked"))?
-            })
+            in_network.join().map_err(|_| anyhow!("a fault has panicked"))?
         })
     }
 
@@ -258,7 +247,7 @@ fn ensure_seed_has_tested(record: &SeedRecord) -> Result<()> {
     ensure_histories_were_checked(record)?;
     let Some(scenario) = record.scenario else { return Ok(()) };
     ensure!(record.checks(Guarantee::ShownOnce) > 0, "no message was shown: raise --rate");
-    if matches!(scenario, Scenario::Linearizability | Scenario::MoveCells) {
+    if scenario == Scenario::MoveCells {
         ensure_histories_were_decided(record)?;
     }
     Ok(())
@@ -286,7 +275,8 @@ impl SeedClients {
     /// Runs all clients. When `is_ending` is set, lets them finish their work and returns.
     async fn run(self: Arc<Self>) -> Result<()> {
         let Self { plan, operator, logins, traffic, journal, .. } = &*self;
-        let histories = check_histories(&operator.client, plan, journal, &self.is_ending);
+        let load = ClientLoad { seed: plan.seed, messages_per_second: plan.messages_per_second };
+        let histories = check_histories(&operator.client, load, journal, &self.is_ending);
         let sessions_and_drain = async {
             let mut number = 0;
             while !self.is_ending.load(Ordering::Relaxed) {
@@ -307,8 +297,7 @@ impl SeedClients {
                 Ok(())
             }
         };
-        let Self { last_clock_step, is_ending, .. } = &*self;
-        let values = check_values(&operator.client, plan, journal, last_clock_step, is_ending);
+        let values = check_values(&operator.client, load, journal, &self.is_ending);
         let clients = futures::future::join4(histories, accidents, values, sessions_and_drain);
         tokio::select! {
             (histories, accidents, (), ()) = clients => histories.and(accidents),

@@ -31,7 +31,7 @@ fn count(record: &SeedRecord, row: &str) -> u64 {
 }
 
 /// Holds for every seed. One round may always be unchecked, because a short seed has only a few.
-pub(crate) fn ensure_histories_were_checked(record: &SeedRecord) -> Result<()> {
+pub fn ensure_histories_were_checked(record: &SeedRecord) -> Result<()> {
     for (name, guarantee, rows, per_round) in [
         ("users", Guarantee::Linearizable, [USERS_UNDECIDED, USERS_UNREAD], USERS),
         ("values", Guarantee::Values, [VALUES_UNDECIDED, VALUES_UNANSWERED], KEYS),

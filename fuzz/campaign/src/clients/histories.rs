@@ -17,18 +17,17 @@ use switchboard_histories::{
 use switchboard_sdk::{Client, Lease, Load, Registration};
 
 use super::coverage::{USERS_UNDECIDED, USERS_UNREAD};
-use super::list_node_addresses;
+use super::{ClientLoad, list_node_addresses};
 use crate::limits::{HISTORY_CLIENTS, HISTORY_LENGTH, POLL_INTERVAL, RECOVERY_TIMEOUT};
-use crate::plan::SeedPlan;
 use crate::results::{Guarantee, SeedJournal};
 
 /// Calls per second of all clients, for each message per second of the devices.
 const CALLS_PER_MESSAGE: u64 = 3;
 
 /// Checks one history after the other, until `stop` is set.
-pub(crate) async fn check_histories(
+pub async fn check_histories(
     client: &Client,
-    plan: &SeedPlan,
+    load: ClientLoad,
     journal: &SeedJournal,
     stop: &AtomicBool,
 ) -> Result<()> {
@@ -40,7 +39,7 @@ pub(crate) async fn check_histories(
         Kind::Gateway,
         Load::default,
     )?;
-    let calls_per_second = (plan.messages_per_second * CALLS_PER_MESSAGE) as f64;
+    let calls_per_second = (load.messages_per_second * CALLS_PER_MESSAGE) as f64;
     let mut number = 0;
     while !stop.load(Ordering::Relaxed) {
         number += 1;
@@ -52,7 +51,7 @@ pub(crate) async fn check_histories(
         }
         let round = HistoryRound {
             number,
-            seed: plan.seed.wrapping_mul(1_000).wrapping_add(number),
+            seed: load.seed.wrapping_mul(1_000).wrapping_add(number),
             addresses,
             gateway,
             reads: ReadMode::Linearizable,

@@ -5,14 +5,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 use rand::distr::{Alphanumeric, SampleString as _};
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
-use switchboard_device::Offline;
+use switchboard_device::{Device, Event, Offline};
 use switchboard_harness::checker::{ExpectedMessage, body_hash};
 use tokio::sync::Mutex;
+use tokio::sync::mpsc::Receiver;
 
 use super::ledger::MessageLedger;
 use super::logins::{DeviceLogins, unix_ms};
@@ -57,11 +59,11 @@ struct TrafficState {
 
 /// The traffic of a seed. The lock is held from writing a message until the ledger has it, so that
 /// no event of a message is handled before that.
-pub(crate) struct DeviceTraffic(Arc<Mutex<TrafficState>>);
+pub struct DeviceTraffic(Arc<Mutex<TrafficState>>);
 
 impl DeviceTraffic {
     /// Creates traffic without users.
-    pub(crate) fn new(seed: u64, journal: Arc<SeedJournal>) -> Self {
+    pub fn new(seed: u64, journal: Arc<SeedJournal>) -> Self {
         let ledger = MessageLedger::new(2 * USERS_PER_GROUP, journal.clone());
         let users = Vec::new();
         let random = StdRng::seed_from_u64(seed);
@@ -77,29 +79,46 @@ impl DeviceTraffic {
     pub(crate) async fn add_users(&self, logins: &DeviceLogins) -> Result<()> {
         let mut state = self.0.lock().await;
         for user in 0..2 * USERS_PER_GROUP {
-            let name = user_name(user);
             let encrypts = user >= USERS_PER_GROUP;
-            let (device, mut events) = UserDevice::start(logins, &name, user, encrypts).await?;
-            let next_change = state.choose_time(ONLINE_MS);
-            state.users.push(TrafficUser {
-                device,
-                is_active: !encrypts,
-                next_change,
-                last_seq: 0,
-            });
-            state.ledger.connections[user].online_since = Some(Instant::now());
-            let shared = self.0.clone();
-            tokio::spawn(async move {
-                while let Some(event) = events.next().await {
-                    shared.lock().await.handle(user, event).await;
-                }
-            });
+            let (device, events) =
+                UserDevice::start(logins, &user_name(user), user, encrypts).await?;
+            self.add_user(&mut state, device, events);
         }
         Ok(())
     }
 
+    /// Adds only the group that does not encrypt. `start` gets the name of a user, and starts a device
+    /// with `manual_ack`.
+    pub async fn add_plain_users(&self, start: impl Fn(&str) -> (Device, Receiver<Event>)) {
+        let mut state = self.0.lock().await;
+        for user in 0..USERS_PER_GROUP {
+            let (device, events) = start(&user_name(user));
+            let (device, events) = UserDevice::plain(device, events);
+            self.add_user(&mut state, device, events);
+        }
+    }
+
+    fn add_user(
+        &self,
+        state: &mut TrafficState,
+        device: UserDevice,
+        mut events: BoxStream<'static, UserEvent>,
+    ) {
+        let user = state.users.len();
+        let is_active = matches!(device, UserDevice::Plain(_));
+        let next_change = state.choose_time(ONLINE_MS);
+        state.users.push(TrafficUser { device, is_active, next_change, last_seq: 0 });
+        state.ledger.connections[user].online_since = Some(Instant::now());
+        let shared = self.0.clone();
+        tokio::spawn(async move {
+            while let Some(event) = events.next().await {
+                shared.lock().await.handle(user, event).await;
+            }
+        });
+    }
+
     /// Writes messages until the future is dropped. Fails if a device cannot store one.
-    pub(crate) async fn run(&self, messages_per_second: u64) -> Result<()> {
+    pub async fn run(&self, messages_per_second: u64) -> Result<()> {
         let messages_per_burst = f64::from(1 + BURST_MAX) / 2.0;
         let pause_max =
             Duration::from_secs_f64(2.0 * messages_per_burst / messages_per_second as f64);
@@ -135,7 +154,7 @@ impl DeviceTraffic {
     }
 
     /// Stops writing, and waits until every message has its receipts, at most `DRAIN_TIMEOUT`.
-    pub(crate) async fn drain(&self) {
+    pub async fn drain(&self) {
         self.0.lock().await.is_silent = true;
         let started = Instant::now();
         while !self.0.lock().await.ledger.is_complete() && started.elapsed() < DRAIN_TIMEOUT {
@@ -150,8 +169,8 @@ impl DeviceTraffic {
         stats.any(|it| it.resends + it.duplicates_answered + it.repeats_dropped > 0)
     }
 
-    /// Writes the results to the journal. See [`MessageLedger::finish`].
-    pub(crate) async fn finish(&self, has_drained: bool) {
+    /// Writes the results to the journal. Missing messages count only if `has_drained` is set.
+    pub async fn finish(&self, has_drained: bool) {
         let mut state = self.0.lock().await;
         for stats in state.users.iter().map(|user| user.device.connection().stats()) {
             state.journal.count("logins of users", stats.connects);

@@ -9,6 +9,7 @@ use switchboard_device::{Device, Event, Outgoing, ReceiptState, new_message_id};
 use switchboard_messenger::{
     DatabaseKey, MessageBody, MessageState, Messenger, MessengerEvent, Update,
 };
+use tokio::sync::mpsc::Receiver;
 
 use super::logins::DeviceLogins;
 
@@ -63,11 +64,9 @@ impl UserDevice {
         transport: usize,
         encrypts: bool,
     ) -> Result<(Self, BoxStream<'static, UserEvent>)> {
-        let (device, mut events) = logins.start_device(name, transport)?;
+        let (device, events) = logins.start_device(name, transport)?;
         if !encrypts {
-            let events = poll_fn(move |context| events.poll_recv(context));
-            let events = events.flat_map(|it| futures::stream::iter(from_device_event(it)));
-            return Ok((Self::Plain(device), events.boxed()));
+            return Ok(Self::plain(device, events));
         }
         let database = format!("{name}.db");
         let key = DatabaseKey::create();
@@ -76,6 +75,15 @@ impl UserDevice {
         let updates = poll_fn(move |context| updates.poll_recv(context));
         let events = updates.flat_map(|it| futures::stream::iter(from_update(it)));
         Ok((Self::Encrypting(messenger), events.boxed()))
+    }
+
+    pub(super) fn plain(
+        device: Device,
+        mut events: Receiver<Event>,
+    ) -> (Self, BoxStream<'static, UserEvent>) {
+        let events = poll_fn(move |context| events.poll_recv(context));
+        let events = events.flat_map(|it| futures::stream::iter(from_device_event(it)));
+        (Self::Plain(device), events.boxed())
     }
 
     pub(super) fn connection(&self) -> &Device {

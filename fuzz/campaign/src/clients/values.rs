@@ -4,7 +4,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use parking_lot::Mutex;
 use switchboard_api::v1::CreateApiKeyRequest;
 use switchboard_histories::Linearizability;
 use switchboard_histories::values::step_client::MultiKeyRound;
@@ -17,12 +16,11 @@ use super::coverage::{
     ATOMIC_APPENDS, MULTI_KEY_SCRIPTS, ORDERED_PUBLICATIONS, PIPELINED_STEPS, REDIS_READS,
     VALUE_CALLS, VALUES_UNANSWERED, VALUES_UNDECIDED,
 };
-use super::list_node_addresses;
+use super::{ClientLoad, list_node_addresses};
 use crate::limits::{
-    CLOCK_STEP_EFFECT, HISTORY_CLIENTS, HISTORY_LENGTH, LOG_TIME_AHEAD_MS_MAX,
-    LOG_TIME_BEHIND_MS_MAX, POLL_INTERVAL, RECOVERY_TIMEOUT,
+    HISTORY_CLIENTS, HISTORY_LENGTH, LOG_TIME_AHEAD_MS_MAX, LOG_TIME_BEHIND_MS_MAX, POLL_INTERVAL,
+    RECOVERY_TIMEOUT,
 };
-use crate::plan::SeedPlan;
 use crate::results::{Guarantee, SeedJournal};
 use crate::testbed::TestHost;
 
@@ -34,14 +32,11 @@ const APPENDING_CLIENTS: u64 = 3;
 /// Checks one history after the other, until `stop` is set.
 pub(crate) async fn check_values(
     client: &Client,
-    plan: &SeedPlan,
+    load: ClientLoad,
     journal: &SeedJournal,
-    last_clock_step: &Mutex<Option<Instant>>,
     stop: &AtomicBool,
 ) {
-    let calls_per_second = (plan.messages_per_second * CALLS_PER_MESSAGE) as f64;
-    let pause_max = Duration::from_secs_f64(2.0 * HISTORY_CLIENTS as f64 / calls_per_second);
-    let mut seed = plan.seed.wrapping_mul(1_000);
+    let mut number = 0;
     let mut password = None;
     while !stop.load(Ordering::Relaxed) {
         let addresses = list_node_addresses(client).await;
@@ -49,33 +44,48 @@ pub(crate) async fn check_values(
             sleep(POLL_INTERVAL).await;
             continue;
         }
-        seed = seed.wrapping_add(1);
+        number += 1;
         if password.is_none() {
-            password = create_password(client, seed).await;
+            password = create_password(client, number).await;
         }
         let Some(redis) = password.clone().and_then(|it| find_redis_access(&addresses, it)) else {
             sleep(POLL_INTERVAL).await;
             continue;
         };
-        let (history, appends) = Default::default();
-        let round = ValueRound { seed, addresses, redis, pause_max, history, appends };
-        let began = Instant::now();
-        let clients = (1..=HISTORY_CLIENTS).map(|id| round.run_client(id, began + HISTORY_LENGTH));
-        let appenders = (1..=APPENDING_CLIENTS)
-            .map(|id| round.run_appending_client(id, began + HISTORY_LENGTH));
-        let steps = Box::pin(check_steps(&round, began + HISTORY_LENGTH, journal));
-        let run = async {
-            futures::join!(join_all(clients), join_all(appenders), steps);
-            round.read_appends().await
-        };
-        let Ok(appended) = timeout(HISTORY_LENGTH + RECOVERY_TIMEOUT, run).await else {
-            journal.count(VALUES_UNANSWERED, KEYS as u64);
-            continue;
-        };
-        check_appends(&round, &appended, journal);
-        let may_lag = last_clock_step.lock().is_some_and(|at| at + CLOCK_STEP_EFFECT > began);
-        check_round(&round, may_lag, journal);
+        check_value_round(load, number, addresses, redis, journal, |_| false).await;
     }
+}
+
+/// Records and checks one history by gRPC and the Redis protocol. Each needs its own `number`.
+/// `may_lag_since` says whether a wrong clock may have delayed log time since an instant.
+pub async fn check_value_round(
+    load: ClientLoad,
+    number: u64,
+    addresses: Vec<String>,
+    redis: RedisAccess,
+    journal: &SeedJournal,
+    may_lag_since: impl Fn(Instant) -> bool,
+) {
+    let calls_per_second = (load.messages_per_second * CALLS_PER_MESSAGE) as f64;
+    let pause_max = Duration::from_secs_f64(2.0 * HISTORY_CLIENTS as f64 / calls_per_second);
+    let seed = load.seed.wrapping_mul(1_000).wrapping_add(number);
+    let (history, appends) = Default::default();
+    let round = ValueRound { seed, addresses, redis, pause_max, history, appends };
+    let began = Instant::now();
+    let clients = (1..=HISTORY_CLIENTS).map(|id| round.run_client(id, began + HISTORY_LENGTH));
+    let appenders =
+        (1..=APPENDING_CLIENTS).map(|id| round.run_appending_client(id, began + HISTORY_LENGTH));
+    let steps = Box::pin(check_steps(&round, began + HISTORY_LENGTH, journal));
+    let run = async {
+        futures::join!(join_all(clients), join_all(appenders), steps);
+        round.read_appends().await
+    };
+    let Ok(appended) = timeout(HISTORY_LENGTH + RECOVERY_TIMEOUT, run).await else {
+        journal.count(VALUES_UNANSWERED, KEYS as u64);
+        return;
+    };
+    check_appends(&round, &appended, journal);
+    check_round(&round, may_lag_since(began), journal);
 }
 
 pub(crate) async fn create_password(client: &Client, number: u64) -> Option<String> {

@@ -1,4 +1,4 @@
-//! Changes of the membership and of leaders, and a flood of messages.
+//! Changes of the membership, and a flood of messages.
 
 use anyhow::{Context, Result, ensure};
 use rand::RngExt as _;
@@ -6,7 +6,7 @@ use switchboard_api::limits::{ITEMS_PER_BATCH_MAX, MAILBOX_MESSAGES_MAX};
 use switchboard_api::v1::{ItemStatus, NodeInfo, enqueue_request, stat_request};
 use switchboard_sdk::Client;
 
-use super::{ServerFaultInjector, choose, sleep_within};
+use super::{ServerFaultInjector, sleep_within};
 use crate::clients::{first_device, store_message};
 use crate::limits::MAJORITY_OUTAGE_MS;
 use crate::results::Guarantee;
@@ -55,17 +55,6 @@ impl ServerFaultInjector<'_> {
         })?;
         self.servers.remove_store(old)?;
         Ok(description)
-    }
-
-    pub(super) fn transfer_leaders(&mut self) -> Result<String> {
-        let stores = self.servers.stores();
-        for shard in 0..self.operator.shards() {
-            let node_id = self.servers.node_id(choose(&stores, self.random));
-            self.operator.repeat("transfer a leadership", async |client| {
-                Ok(client.transfer_leader(shard, node_id).await?)
-            })?;
-        }
-        Ok("each shard gets a random leader".to_owned())
     }
 
     pub(super) fn flood_mailbox(&mut self) -> Result<String> {

@@ -7,7 +7,8 @@ use crate::fault_kind::FaultKind;
 /// The twelve guarantees of `docs/consistency.md`, and eleven more that the manual gives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Guarantee {
+#[expect(missing_docs, reason = "`title` and `check` describe each")]
+pub enum Guarantee {
     SentIsSafe,
     Values,
     Linearizable,

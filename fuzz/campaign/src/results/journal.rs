@@ -11,7 +11,7 @@ use crate::fault_kind::FaultKind;
 use crate::limits::{FINDING_CHARS_MAX, FINDINGS_MAX};
 
 /// The record of a running seed. Faults and violations are also printed on standard error.
-pub(crate) struct SeedJournal {
+pub struct SeedJournal {
     started: Instant,
     record: Mutex<SeedRecord>,
     /// Since when the system has been healthy; `None` during an episode.
@@ -21,7 +21,9 @@ pub(crate) struct SeedJournal {
 }
 
 impl SeedJournal {
-    pub(crate) fn new(record: SeedRecord) -> Self {
+    /// The times in the record count from this call.
+    #[must_use]
+    pub fn new(record: SeedRecord) -> Self {
         let started = Instant::now();
         Self {
             started,
@@ -35,11 +37,13 @@ impl SeedJournal {
         time.duration_since(self.started).as_secs_f64()
     }
 
-    pub(crate) fn begin_episode(&self) {
+    /// Notes that faults begin. No message is overdue until the episode has ended.
+    pub fn begin_episode(&self) {
         *self.calm_since.lock() = None;
     }
 
-    pub(crate) fn end_episode(&self) {
+    /// Notes that all faults have ended.
+    pub fn end_episode(&self) {
         *self.calm_since.lock() = Some(Instant::now());
         self.is_service_suspended.store(false, Ordering::Relaxed);
     }
@@ -67,12 +71,7 @@ impl SeedJournal {
     }
 
     /// Records one check. `violation` describes what is wrong if the guarantee was not kept.
-    pub(crate) fn check(
-        &self,
-        guarantee: Guarantee,
-        is_kept: bool,
-        violation: impl FnOnce() -> String,
-    ) {
+    pub fn check(&self, guarantee: Guarantee, is_kept: bool, violation: impl FnOnce() -> String) {
         self.add_checks(guarantee, 1);
         if !is_kept {
             self.add_violation(guarantee, &violation());
@@ -83,7 +82,8 @@ impl SeedJournal {
         self.record.lock().tallies.entry(guarantee).or_default().checks += checks;
     }
 
-    pub(crate) fn add_violation(&self, guarantee: Guarantee, description: &str) {
+    /// Records a violation that belongs to no counted check.
+    pub fn add_violation(&self, guarantee: Guarantee, description: &str) {
         self.add_violations(guarantee, 1, description);
     }
 
@@ -101,7 +101,8 @@ impl SeedJournal {
         }
     }
 
-    pub(crate) fn has_violations(&self) -> bool {
+    /// True once any guarantee is broken.
+    pub fn has_violations(&self) -> bool {
         !self.record.lock().findings.is_empty()
     }
 
@@ -131,7 +132,7 @@ impl SeedJournal {
     }
 
     /// Returns the record. `error` is the reason why the seed has ended early.
-    pub(crate) fn finish(&self, error: Option<String>) -> SeedRecord {
+    pub fn finish(&self, error: Option<String>) -> SeedRecord {
         let seconds = self.seconds_at(Instant::now());
         SeedRecord { seconds, error, ..self.record.lock().clone() }
     }

@@ -11,7 +11,7 @@ use crate::scenario::Scenario;
 
 /// The results of one seed. Field names are JSON keys.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct SeedRecord {
+pub struct SeedRecord {
     pub(crate) seed: u64,
     pub(crate) scenario: Option<Scenario>,
     pub(crate) seconds: f64,
@@ -69,6 +69,18 @@ impl SeedRecord {
             planted_bug: plan.planted_bug.clone(),
             ..Self::default()
         }
+    }
+
+    /// An empty record of a seed that has no plan.
+    #[must_use]
+    pub fn of_seed(seed: u64) -> Self {
+        Self { seed, ..Self::default() }
+    }
+
+    /// The number of checks of all guarantees.
+    #[must_use]
+    pub fn count_checks(&self) -> u64 {
+        self.tallies.values().map(|tally| tally.checks).sum()
     }
 
     /// How reports name the seed. Several scenarios may run with the same number.

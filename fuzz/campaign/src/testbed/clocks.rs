@@ -7,11 +7,7 @@ use std::time::SystemTime;
 
 use anyhow::{Context, Result, ensure};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
-use rand::RngExt as _;
-use rand::rngs::StdRng;
 use switchboard_harness::TestBinary;
-
-use super::host::TestHost;
 
 const DAY_SECONDS: i64 = 86_400;
 
@@ -19,9 +15,6 @@ const DAY_SECONDS: i64 = 86_400;
 #[derive(Clone, Debug)]
 pub(crate) struct HostClocks {
     library: PathBuf,
-    /// One host of each kind. The guarantees need a majority of right clocks among the stores, and
-    /// nodes remember a wrong reading for some seconds. So it is always the same store.
-    pub(crate) hosts: [TestHost; 3],
 }
 
 /// Returns the path of the library, in the version for programs with threads.
@@ -33,12 +26,8 @@ pub(crate) fn find_libfaketime() -> Result<PathBuf> {
 }
 
 impl HostClocks {
-    pub(crate) fn create(random: &mut StdRng) -> Result<Self> {
-        let store = TestHost::Store(random.random_range(1..=3));
-        let hosts = [store, TestHost::Chat(1), TestHost::Gateway(1)];
-        let clocks = Self { library: find_libfaketime()?, hosts };
-        hosts.into_iter().try_for_each(|host| clocks.set_offset(host, 0))?;
-        Ok(clocks)
+    pub(crate) fn create() -> Result<Self> {
+        Ok(Self { library: find_libfaketime()? })
     }
 
     /// Sets how many seconds the clock of a host is ahead. Its process notices within two seconds.
@@ -47,15 +36,7 @@ impl HostClocks {
         Ok(std::fs::rename("clock.new", format!("{host}.clock"))?)
     }
 
-    /// The environment variables that give a process the clock of its host, as `NAME=VALUE`.
-    pub(super) fn variables(&self, host: TestHost) -> Vec<String> {
-        if !self.hosts.contains(&host) {
-            return Vec::new();
-        }
-        self.variables_of(host)
-    }
-
-    /// Like [`Self::variables`], for any name that [`Self::set_offset`] was given.
+    /// The environment variables that give a process the clock of a host, as `NAME=VALUE`.
     pub(crate) fn variables_of(&self, host: impl Display) -> Vec<String> {
         vec![
             format!("LD_PRELOAD={}", self.library.display()),
@@ -68,11 +49,10 @@ impl HostClocks {
     /// Fails if an offset has no effect on the binary, as with a statically linked one. The report
     /// would otherwise show clock steps that never happened. A login token shows the binary's time.
     pub(super) fn ensure_offsets_work(&self, binary: TestBinary, login_key: &str) -> Result<()> {
-        let [host, ..] = self.hosts;
+        let host = "probe";
         self.set_offset(host, 2 * DAY_SECONDS)?;
-        let binary = binary.with_wrapper(["env"]).with_wrapper(self.variables(host));
+        let binary = binary.with_wrapper(["env"]).with_wrapper(self.variables_of(host));
         let token = binary.run(["token", "mint", "--user", "a", "--key", login_key])?;
-        self.set_offset(host, 0)?;
         let claims = BASE64_URL_SAFE_NO_PAD.decode(token.split('.').nth(1).unwrap_or_default())?;
         let expires = serde_json::from_slice::<serde_json::Value>(&claims)?["exp"].as_i64();
         let tomorrow = i64::try_from(SystemTime::UNIX_EPOCH.elapsed()?.as_secs())? + DAY_SECONDS;

@@ -214,7 +214,6 @@ impl ServerSet {
         let process = self
             .binary()
             .with_wrapper(host.command_prefix().split_whitespace())
-            .with_wrapper(self.clocks.variables(host))
             .with_variables(settings.iter().copied())
             .with_variables(redis)
             .with_errors(ErrorOutput::File(self.logs.path(host)))

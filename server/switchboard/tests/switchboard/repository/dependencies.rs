@@ -99,6 +99,22 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &["engine", "api", "sdk", "device", "messenger", "harness", "histories", "loadgen", "plot"],
     ),
     (
+        "switchboard-simulation",
+        &[
+            "engine",
+            "api",
+            "sdk",
+            "device",
+            "process",
+            "store",
+            "gateway",
+            "chat",
+            "campaign",
+            "harness",
+            "histories",
+        ],
+    ),
+    (
         "switchboard-benches",
         &[
             "engine",
@@ -230,7 +246,8 @@ fn embedded_peers_of_benchmarks_are_not_in_the_default_build() {
         .filter(|name| !defaults.contains(name))
         .collect();
     let expected =
-        "accounts benches bindings campaign fuzz harness histories plot replicated".split(' ');
+        "accounts benches bindings campaign fuzz harness histories plot replicated simulation"
+            .split(' ');
     assert_eq!(not_default, expected.map(|name| format!("switchboard-{name}")).collect());
     let (graph, _) = dependency_graph();
     for (name, dependencies) in graph.iter().filter(|(name, _)| *name != "switchboard-benches") {
