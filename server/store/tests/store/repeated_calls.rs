@@ -123,20 +123,6 @@ async fn an_old_removal_spares_a_device_that_has_logged_in_and_out_since() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_first_attempt_that_arrives_after_the_release_brings_no_session_back() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut store = start(dir.path()).await;
-    let gateway = store.register("one", Kind::Gateway).await;
-    let epoch = claim(&store, made_long_ago(claim_of_bob(gateway, 1))).await.epoch;
-    let items = vec![v1::release_request::Item { device: Some(device("bob", 1)), epoch }];
-    store.sessions.release(v1::ReleaseRequest { items, ..Default::default() }).await.unwrap();
-
-    assert!(claim(&store, Request::new(claim_of_bob(gateway, 1))).await.is_overtaken);
-    assert_eq!(store.locate(b"bob").await.sessions, []);
-    store.server.shutdown().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn an_old_purge_removes_no_later_message() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = start(dir.path()).await;

@@ -1,5 +1,5 @@
-//! One node of three is sick and keeps running, as its clients and its operator see it. The simulation
-//! has the sicknesses that need restarts.
+//! One node of three is sick and keeps running, as its clients and its operator see it. The
+//! simulations have the sicknesses that need restarts, and limit the pauses of the SDK.
 
 mod gateways;
 mod links;

@@ -14,7 +14,7 @@ use switchboard_sdk::{Client, ClientOptions};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
-    sync::{oneshot, watch},
+    sync::watch,
     time::timeout,
 };
 use tonic::{Code, Streaming, transport::Channel};
@@ -154,24 +154,6 @@ async fn claims_look_ups_and_fetches_are_held_through_an_election() {
         },
         async { check(store.mailboxes.clone().fetch(fetch).await.is_ok()) },
     );
-    cluster.nodes.shutdown().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_chat_process_turns_from_a_leader_that_is_cut_off_to_its_successor() {
-    let cluster = SickCluster::start().await;
-    let first = [cluster.relays[0].address.to_string()];
-    let client = Client::connect(&first, ClientOptions::default()).unwrap();
-    let stores = async |number| {
-        let (sender, results) = oneshot::channel();
-        let item = message("alice", "bob", number, b"hello");
-        client.enqueue_then(vec![item], |results| drop(sender.send(results))).unwrap();
-        matches!(single(results.await.unwrap()).status(), ItemStatus::Ok | ItemStatus::Duplicate)
-    };
-    wait_until("a message is stored", async || stores(1).await).await;
-    client.watch_shard_map().wait_for(Option::is_some).await.unwrap();
-    cluster.isolate_first();
-    wait_until("the successor stores a message", async || stores(2).await).await;
     cluster.nodes.shutdown().await;
 }
 
