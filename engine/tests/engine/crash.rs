@@ -1,8 +1,9 @@
 //! Crashes the disk at every kind of write, sync, rename and removal, and checks that no data is
 //! lost.
 //!
-//! `SWITCHBOARD_CRASH_RUNS=10000` sets the number of runs, `SWITCHBOARD_CRASH_SEED=7` repeats one
-//! run. With `--nocapture`, the test prints how often each crash point was hit.
+//! `SWITCHBOARD_CRASH_RUNS=10000` sets the number of runs, and `SWITCHBOARD_CRASH_FIRST=500` the seed
+//! of the first. `SWITCHBOARD_CRASH_SEED=7` repeats one run. With `--nocapture`, the test prints how
+//! often each crash point was hit.
 
 mod command_generator;
 mod crash_plan;

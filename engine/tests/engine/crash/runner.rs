@@ -14,6 +14,7 @@ use super::point_names::{CrashPoint, CrashPointHits};
 /// The number of runs for each system in a full run of the tests.
 pub(crate) const RUNS: u64 = 200;
 const RUNS_VARIABLE: &str = "SWITCHBOARD_CRASH_RUNS";
+const FIRST_VARIABLE: &str = "SWITCHBOARD_CRASH_FIRST";
 const SEED_VARIABLE: &str = "SWITCHBOARD_CRASH_SEED";
 /// Minimum number of crashes at each listed crash point. It is checked only with `RUNS_FOR_HITS`
 /// runs or more, because fewer runs may miss a rare point.
@@ -121,9 +122,10 @@ pub(crate) fn run_all<S: SystemUnderTest>(test: &str, points: &[CrashPoint]) {
     let seed = std::env::var(SEED_VARIABLE).ok().map(|seed| seed.parse().expect("a seed"));
     let run_count =
         std::env::var(RUNS_VARIABLE).ok().map(|runs| runs.parse::<u64>().expect("a number"));
+    let first = std::env::var(FIRST_VARIABLE).map_or(0, |first| first.parse().expect("a seed"));
     let seeds: Vec<u64> = match (seed, run_count) {
         (Some(seed), _) => vec![seed],
-        (None, Some(count)) => (0..count).collect(),
+        (None, Some(count)) => (first..first + count).collect(),
         (None, None) => crate::sample_cases(0..RUNS).collect(),
     };
     let runs = seeds.len() as u64;
