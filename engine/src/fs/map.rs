@@ -205,20 +205,20 @@ mod tests {
         assert!(map.read(0..4 * PARTS * page + 1).unwrap().is_none(), "after the end");
     }
 
+    /// An anonymous map stands for the file, because its pages exist exactly when they were written.
     #[test]
-    #[cfg(target_os = "linux")]
-    fn only_loaded_pages_are_in_memory() {
-        let page = rustix::param::page_size();
-        let mut file = tempfile::tempfile().unwrap();
-        file.write_all(&vec![7; PARTS * page]).unwrap();
-        let map = FileMap::new(map_read_only(&file).unwrap());
-        assert!(!map.is_in_memory(page..2 * page));
-        map.read(0..3 * page).unwrap();
-        let can_tell = are_pages_cached(&[0]);
-        assert_eq!(map.is_in_memory(page + 1..3 * page), can_tell);
-        // This drops the last of those pages from the cache, on any file system.
-        file.set_len(2 * page as u64).unwrap();
-        assert!(!map.is_in_memory(page + 1..3 * page));
+    fn only_pages_that_exist_and_whose_part_was_loaded_are_in_memory() {
+        const MIB: usize = 1 << 20;
+        let written = MIB..MIB + 100;
+        let untouched = 32 * MIB..32 * MIB + 100;
+        let mut pages = MmapMut::map_anon(64 * MIB).unwrap();
+        pages[written.clone()].fill(7);
+        let can_tell = are_pages_cached(&pages[written.clone()]);
+        let bytes = Bytes::from_owner(pages);
+        assert!(!FileMap::new(bytes.clone()).is_in_memory(written.clone()));
+        let loaded = FileMap::Mapped { bytes, parts_read: AtomicU64::new(u64::MAX) };
+        assert_eq!(loaded.is_in_memory(written), can_tell);
+        assert!(!loaded.is_in_memory(untouched));
     }
 
     #[test]
