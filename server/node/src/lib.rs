@@ -81,7 +81,7 @@ pub use self::{
     values::{
         NodeValues,
         error::{ValueCallError, ValueResult},
-        read::LocalReader,
+        local_reader::LocalReader,
         steps::{
             ClientSteps, KeyPlacement, PendingSteps, StepCounts, StepDecoder, TicketBook,
             TicketRange,

@@ -5,13 +5,17 @@
 //!                                           │                     │ protobuf
 //!  shard's leader  write.rs, read.rs ◀──────┴──────────── grpc/values.rs
 //! ```
-//! A scan asks the leader of each shard, and any replica can serve a watch. The commands of the
-//! Redis port take the path in `steps.rs`.
+//! A scan asks the leader of each shard (`listing.rs`), and any replica can serve a watch. The
+//! commands of the Redis port take the path in `steps.rs`.
 
 pub(crate) mod error;
+mod formats;
 mod forwarding;
+mod listing;
+pub(crate) mod local_reader;
 mod memory;
 pub(crate) mod read;
+mod request_ids;
 mod scan;
 pub(crate) mod steps;
 pub(crate) mod traffic;
@@ -19,6 +23,7 @@ mod turns;
 pub(crate) mod view;
 pub(crate) mod watch;
 pub(crate) mod write;
+mod write_batches;
 
 use std::{
     collections::BTreeMap,
@@ -79,7 +84,7 @@ pub struct NodeValues {
     /// True once this node has known all that the meta group had committed.
     has_caught_up: AtomicBool,
     request_ids: RequestIdPool,
-    open_batches: write::OpenBatches,
+    open_batches: write_batches::OpenBatches,
     turns: turns::LeaderTurns,
     tickets: TicketBook,
     /// The formats that other cells are known to have reached.

@@ -6,7 +6,7 @@
 use std::future::ready;
 
 use bytes::Bytes;
-use futures::{StreamExt as _, stream::BoxStream};
+use futures::{StreamExt as _, future::BoxFuture, stream::BoxStream};
 use switchboard_engine::{ChangeQueueOptions, SharedChangeLimit, ValueChange, ValueKey};
 use switchboard_raft::Group;
 use switchboard_service::grpc::Caller;
@@ -27,7 +27,20 @@ const WATCHED_SHARD_BYTES: u64 = 2 << 10;
 /// The stream never skips a change. It ends with an error instead.
 pub type ValueChanges = BoxStream<'static, ValueResult<ChangedValue>>;
 
-pub(super) async fn start_watch(
+impl NodeValues {
+    /// Returns when the watch has started. `caller` is `None` within this process. Only other nodes
+    /// name `shards`; empty means all.
+    pub fn watch_values<'a>(
+        &'a self,
+        caller: Option<&'a Caller>,
+        filter: WatchFilter,
+        shards: Vec<u32>,
+    ) -> BoxFuture<'a, ValueResult<ValueChanges>> {
+        Box::pin(start_watch(self, caller, filter, shards))
+    }
+}
+
+async fn start_watch(
     values: &NodeValues,
     caller: Option<&Caller>,
     filter: WatchFilter,
