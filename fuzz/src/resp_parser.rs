@@ -52,7 +52,22 @@ pub fn run(data: &[u8]) {
         assert!((1..=RESP_ARGUMENTS_MAX).contains(&words.len()));
         assert!(words.iter().map(Bytes::len).sum::<usize>() <= RESP_COMMAND_BYTES_MAX);
         let again = parse([encode(words).as_slice()]);
+        check_skip(&encode(words), data.len());
         assert_eq!(again, [event], "a command survives a round trip");
+    }
+}
+
+/// A command that the node gives up halfway ends as too large, exactly at its last byte.
+fn check_skip(command: &[u8], choice: usize) {
+    let (start, rest) = command.split_at(choice % command.len());
+    let mut parser = RespParser::default();
+    let mut buffer = BytesMut::from(start);
+    assert_eq!(parser.parse(&mut buffer), Ok(None));
+    if parser.is_in_command() {
+        parser.skip_command();
+        buffer.extend_from_slice(rest);
+        assert_eq!(parser.parse(&mut buffer), Ok(Some(ParsedCommand::TooLarge)));
+        assert!(buffer.is_empty());
     }
 }
 

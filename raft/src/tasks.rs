@@ -94,7 +94,16 @@ pub(crate) async fn run_client_read<T: Send + 'static>(
     bytes: usize,
     read: impl FnOnce() -> T + Send + 'static,
 ) -> T {
-    if has_threads() { shard.read_pool().run(bytes, read).await } else { run_or_panic(read).await }
+    if !has_threads() {
+        return run_or_panic(read).await;
+    }
+    // A step may use the runtime, as it can on the runtime's own threads.
+    let runtime = tokio::runtime::Handle::current();
+    let read_in_runtime = move || {
+        let _entered = runtime.enter();
+        read()
+    };
+    shard.read_pool().run(bytes, read_in_runtime).await
 }
 
 /// False in a simulation, where no thread can wait for another.

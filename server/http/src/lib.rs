@@ -11,6 +11,7 @@
 #![allow(missing_docs, reason = "no stable API, and many names say all")]
 
 mod access;
+mod body;
 mod caller;
 pub mod limits;
 mod messages;
@@ -46,9 +47,9 @@ use switchboard_process::{
 use tokio::time::timeout;
 
 use self::{
+    body::{RequestBody, read_body},
     caller::{LOCAL_PREFIX, LOCAL_SCOPES, WrongKeyCounter},
     messages::UuidRecipients,
-    request::{RequestBody, read_body},
 };
 
 pub use self::{
@@ -171,9 +172,9 @@ impl RequestGuard {
         };
         // Operators never wait for the budget.
         let account = route.needs_service.then(|| self.open_account(&head));
-        let body = read_body(body, bytes_max, account.as_ref()).await;
+        let body = read_body(body, head.version, bytes_max, account.as_ref(), &self.shutdown).await;
         let caller = caller?;
-        let RequestBody { bytes: body, charge: _charge } = body?;
+        let RequestBody { bytes: body, room: _room } = body?;
         tracing::debug!(route = route.path, key = caller.key_id(), "request of a back end");
         let request = ApiRequest::new(caller, path, head.uri.query(), body);
         // A `GET` may have a query that defeats caches. The routes for values check their own.
@@ -199,11 +200,10 @@ impl RequestGuard {
     }
 
     fn open_account(&self, request: &Parts) -> Arc<ClientAccount> {
-        let Some(connection) = HttpConnection::of_request(request).cloned() else {
-            return ClientAccount::open_lasting(&self.budget);
-        };
-        let name = format!("HTTP client {}", connection.peer());
-        ClientAccount::open(&self.budget, name, move || connection.close())
+        match HttpConnection::of_request(request) {
+            Some(connection) => connection.account(&self.budget).clone(),
+            None => ClientAccount::open_lasting(&self.budget),
+        }
     }
 
     /// Checks the request's API key.

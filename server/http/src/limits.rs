@@ -18,8 +18,10 @@ pub const REQUEST_ID_BYTES_MAX: usize = 256;
 pub(crate) const UUID_RECIPIENTS_MAX: usize = 200_000;
 /// Maximum number of pairs in one change of access lists. A pair has up to two items.
 pub(crate) const API_PAIRS_MAX: usize = limits::ITEMS_PER_BATCH_MAX / 2;
-/// How long a body may take to arrive.
-pub const API_BODY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest pause in a body.
+pub const API_BODY_PAUSE_MAX: Duration = Duration::from_secs(20);
+/// How long the rest of a body is read after its request was refused, or a shutdown has begun.
+pub const API_BODY_REST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the answer to a request may take after the body has arrived.
 pub const API_ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a request for sessions or mailboxes is held while no leader answers. An election
@@ -33,4 +35,4 @@ const _: () = assert!(
     API_HOLD_MAX.as_millis() + REVOCATION_WAIT_MAX.as_millis() < API_ANSWER_TIMEOUT.as_millis()
 );
 const _: () = assert!(2 * ROUTE_TIMEOUT.as_millis() < API_ANSWER_TIMEOUT.as_millis());
-const _: () = assert!(BUDGET_WAIT_MAX.as_millis() < API_BODY_TIMEOUT.as_millis());
+const _: () = assert!(BUDGET_WAIT_MAX.as_millis() < API_ANSWER_TIMEOUT.as_millis());

@@ -119,8 +119,8 @@ impl ProblemDetails {
     }
 
     pub(crate) fn slow_body() -> Self {
-        let seconds = limits::API_BODY_TIMEOUT.as_secs();
-        let detail = format!("the body did not arrive within {seconds} s");
+        let seconds = limits::API_BODY_PAUSE_MAX.as_secs();
+        let detail = format!("the body has paused for {seconds} s");
         Self::new(StatusCode::REQUEST_TIMEOUT, "SLOW_BODY", detail)
     }
 

@@ -10,7 +10,7 @@ use switchboard_api::{
 };
 use switchboard_node::{StreamSender, end_with_error};
 use switchboard_service::{
-    budget::{BudgetShare, Charge, ClientAccount},
+    budget::{Charge, ClientAccount},
     grpc::{Caller, Patience},
 };
 use switchboard_transport::{InProcessNetwork, IncomingMessages, Responder};
@@ -134,7 +134,7 @@ impl Messaging {
 fn admit(charge: &mut Charge, request: &v1::EnqueueStreamRequest) -> bool {
     let items = request.request.iter().flat_map(|request| &request.items);
     let bytes = items.map(|item| size_of_val(item) + item.body.len()).sum();
-    let has_room = charge.try_grow(BudgetShare::Requests, bytes).is_ok();
+    let has_room = charge.try_add_request(bytes).is_ok();
     charge.set_bytes(bytes);
     has_room
 }

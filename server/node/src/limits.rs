@@ -24,7 +24,7 @@ pub const HTTP2_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 pub(crate) const CLIENT_MEMORY_DIVISOR: u64 = 5;
 /// Their limit if the node's memory is unknown.
 pub(crate) const CLIENT_BYTES_DEFAULT: u64 = 2 << 30;
-/// How long a forwarded read, or a request by HTTP, waits for room in that memory.
+/// How long a forwarded read, or a read by HTTP, waits for room in that memory.
 pub const BUDGET_WAIT_MAX: Duration = Duration::from_secs(5);
 
 // Starting and stopping

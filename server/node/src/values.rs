@@ -44,7 +44,7 @@ use switchboard_engine::{
     ValueEvent, ValueInfo, ValueKey, ValueReply,
 };
 use switchboard_raft::{Group, executor::StepTickets, shard_of};
-use switchboard_service::budget::ClientAccount;
+use switchboard_service::budget::{CLIENT_MEMORY_ALARM, ClientAccount, ClientBudget};
 use switchboard_transport::RequestIdPool;
 
 use self::{
@@ -182,9 +182,14 @@ impl NodeValues {
         self.memory.refuses_writes()
     }
 
+    pub fn client_budget(&self) -> &ClientBudget {
+        &self.memory.watch().client_budget
+    }
+
     /// The names and texts of the alarms about memory.
     pub fn memory_alarms(&self) -> impl Iterator<Item = (&'static str, String)> {
-        self.memory.alarms()
+        let of_clients = self.client_budget().pressure().explain_alarm();
+        self.memory.alarms().chain(of_clients.map(|text| (CLIENT_MEMORY_ALARM, text)))
     }
 }
 

@@ -3,7 +3,7 @@
 mod bounded_listener;
 mod connection;
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, pin::pin};
 
 pub use axum::{Router, http::request::Parts as RequestHead};
 use axum::{
@@ -13,8 +13,18 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
+use hyper::{
+    body::Incoming,
+    service::{Service as _, service_fn},
+};
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo},
+    server::conn::auto::Builder,
+    service::TowerToHyperService,
+};
+use tokio_util::sync::CancellationToken;
 
-use self::bounded_listener::BoundedListener;
+use self::bounded_listener::{BoundedListener, IdleTimeoutStream};
 pub use self::connection::{DetachedConnection, HttpConnection};
 use crate::{Readiness, Shutdown, connections::LimitedListener, limits, metrics};
 
@@ -35,16 +45,40 @@ pub fn serve(
     let address = listener.local_addr()?;
     metrics::recorder();
     let router = build_router(readiness.clone()).merge(routes).layer(from_fn(track_request));
-    let service = router.into_make_service_with_connect_info::<HttpConnection>();
-    let server = axum::serve(BoundedListener::new(listener, readiness), service)
-        .with_graceful_shutdown(shutdown.token().cancelled_owned());
-    shutdown.spawn(async move {
-        if let Err(error) = server.await {
-            tracing::error!(%error, "HTTP server failed");
-        }
-    });
+    let listener = BoundedListener::new(listener, readiness);
+    shutdown.spawn(accept_connections(listener, router, shutdown.clone()));
     shutdown.spawn_until_triggered(maintain_metrics());
     Ok(address)
+}
+
+async fn accept_connections(mut listener: BoundedListener, router: Router, shutdown: Shutdown) {
+    let stop = shutdown.token();
+    while let Some(stream) = stop.run_until_cancelled(listener.accept()).await {
+        shutdown.spawn(serve_connection(stream, router.clone(), stop.clone()));
+    }
+}
+
+/// The server of axum would drop the request of a client that has closed its sending side.
+async fn serve_connection(stream: IdleTimeoutStream, router: Router, stop: CancellationToken) {
+    let connection = stream.connection().clone();
+    let info = ConnectInfo(connection.clone());
+    let router = TowerToHyperService::new(router);
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(info.clone());
+        router.call(request)
+    });
+    let mut builder = Builder::new(TokioExecutor::new());
+    builder.http1().half_close(true);
+    let mut serving = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
+    let serve_until_stopped = async {
+        if stop.run_until_cancelled(serving.as_mut()).await.is_none() {
+            serving.as_mut().graceful_shutdown();
+            // An error concerns only this client.
+            drop(serving.await);
+        }
+    };
+    // A request that waits for memory does not use its socket, so it would not notice the end.
+    connection.closed().run_until_cancelled(serve_until_stopped).await;
 }
 
 async fn track_request(

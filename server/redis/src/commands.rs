@@ -34,7 +34,7 @@ use self::{
 };
 use crate::{
     RespError, RespReply,
-    limits::{RESP_ARGUMENTS_MAX, RESP_COMMAND_BYTES_MAX},
+    limits::RESP_ARGUMENTS_MAX,
     notices::NoticeKind::{Publication, ShardPublication},
     plan::{CommandPlan, PlannedWork},
     replies::{parse_number, quote, unknown_subcommand},
@@ -48,6 +48,7 @@ use crate::{
         batch::RespBatch,
         call::{DataCommand, DataHandler, KeyArguments},
         encoding::decode_steps,
+        reply_room::ReplyRoom,
     },
 };
 
@@ -295,22 +296,24 @@ fn find_data_command(words: &[Bytes]) -> RespResult<DataCommand> {
 /// Lets the node run the steps of other nodes' Redis clients, whether or not it has a Redis port.
 pub fn enable_executors(store: &StoreNode) {
     store.values.set_step_decoder(|bytes, placement| {
-        Some(Arc::new(RespBatch::new(decode_steps(bytes, find_data_command)?, placement)))
+        let steps = decode_steps(bytes, find_data_command)?;
+        Some(Arc::new(RespBatch::new(steps, placement, ReplyRoom::unlimited(), 0)))
     });
 }
 
 /// Adds the work for a command to the session's plan. A command that was too large has no words.
 pub(crate) fn plan(session: &mut RespSession, words: &mut [Bytes]) {
+    let bytes_max = session.server().command_bytes_max();
     let checked = match words {
         [_, ..] => check(session, words),
         _ => Err(RespError::new(format!(
             "ERR the command is too large: the limits are {VALUE_BYTES_MAX} bytes for a value, \
-             {RESP_COMMAND_BYTES_MAX} bytes in all, and {RESP_ARGUMENTS_MAX} arguments"
+             {bytes_max} bytes in all, and {RESP_ARGUMENTS_MAX} arguments"
         ))),
     };
     let planned = match (checked, &mut session.transaction) {
         (Ok(id), Some(queued)) if !matches!(COMMANDS[id], (.., Transaction(_))) => {
-            queued.push(id, to_action(&COMMANDS[id]), &words[1..])
+            queued.push(id, to_action(&COMMANDS[id]), &words[1..], bytes_max)
         }
         (Ok(id), _) => return to_action(&COMMANDS[id]).plan(session, &mut words[1..]),
         (Err(error), _) => Err(error),

@@ -1,10 +1,16 @@
 //! Moves bytes between a client's socket and its session.
 //!
-//! Many clients write a whole pipeline before they read a reply. While too many replies wait, the
-//! connection executes nothing, but reads on into a backlog. If that fills up too, both sides would wait
-//! for each other, so the client gets an error.
+//! When memory is short, the connection slows down:
+//!
+//! | what has no room | what waits |
+//! |---|---|
+//! | a large command that is arriving | the connection does not read |
+//! | the replies that the client has not taken | no command runs, and the input goes to the backlog |
+//! | the reply to a step | the pipeline sends that step again later |
 
-mod word_room;
+mod backlog;
+mod buffers;
+mod output;
 
 use std::{
     collections::VecDeque,
@@ -18,32 +24,37 @@ use std::{
 use bytes::{BufMut as _, BytesMut};
 use switchboard_engine::{ValueKey, ValueKind};
 use switchboard_node::LocalReader;
-use switchboard_process::budget::Charge;
+use switchboard_process::{
+    budget::{Charge, ClientBudget, ClientTransfer, CutReason, IncomingRequest, TransferDirection},
+    limits::BUDGET_FREE_BYTES,
+};
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt as _},
     time::{Instant, Sleep, sleep, sleep_until, timeout},
 };
-use tokio_util::io::{poll_read_buf, poll_write_buf};
+use tokio_util::io::poll_read_buf;
 
-use self::word_room::WordRoom;
+use self::{
+    backlog::{Backlog, BacklogEvent},
+    output::ReplyOutput,
+};
 use crate::{
     RespError, commands,
     fallback::open_pipeline,
     limits::{
-        RESP_BACKLOG_BYTES_MAX, RESP_BACKLOG_TIMEOUT, RESP_BUFFER_BYTES, RESP_LOGIN_BYTES_MAX,
-        RESP_LOGIN_TIMEOUT, RESP_ORPHAN_TIME_MAX, RESP_QUEUE_ENTRIES_KEPT, RESP_REPLY_BYTES_MAX,
-        RESP_STALL_TIMEOUT, VALUE_RESPONSE_BYTES,
+        RESP_BUFFER_BYTES, RESP_LOGIN_BYTES_MAX, RESP_LOGIN_TIMEOUT, RESP_ORPHAN_TIME_MAX,
+        RESP_QUEUE_ENTRIES_KEPT, RESP_STALL_TIMEOUT,
     },
     parser::{ParsedCommand, RespParser},
     pipeline::CommandPipeline,
     plan::PlannedWork,
     replies::ReplyWriter,
     server::stats::ReplyOrigin,
-    session::RespSession,
+    session::{QueuedCommands, RespSession},
 };
 
-/// A connection executes what it has read after at most this many bytes.
-const RESP_READ_BYTES_MAX: usize = 64 << 10;
+/// A subscriber takes this many bytes of publications before it writes them.
+const RESP_PUBLICATIONS_PER_WRITE_BYTES: usize = 64 << 10;
 /// The buffers of a connection are counted in steps of this size.
 const RESP_BUFFER_STEP_BYTES: usize = 16 << 10;
 /// While a pipeline goes from shard to shard, its replies leave once they have this many bytes.
@@ -61,42 +72,45 @@ struct RespConnection {
     pipeline: CommandPipeline,
     /// One for each reply that the pipeline owes.
     origins: VecDeque<ReplyOrigin>,
-    /// The replies that wait for the socket.
-    output: BytesMut,
+    output: ReplyOutput,
     /// Limits how long `output` waits for more replies before it is written.
     gather_timeout: Option<Pin<Box<Sleep>>>,
     parser: RespParser,
     input: BytesMut,
-    /// Input that is not parsed yet. An empty piece stands for the end of the input.
-    backlog: VecDeque<BytesMut>,
-    /// Runs while the backlog is full and the client reads nothing.
-    backlog_timeout: Option<Pin<Box<Sleep>>>,
-    /// Counts the commands and replies in the buffers.
+    /// True if `input` may have whole commands, which have had no room.
+    has_unparsed: bool,
+    backlog: Backlog,
+    /// True if the client may have written input that will not be read.
+    has_dropped_input: bool,
+    /// Counts the buffers, as far as the backlog and the pipeline's replies do not.
     charge: Charge,
-    word_room: WordRoom,
+    incoming: IncomingRequest,
+    /// Set while the client's unread replies keep the room of replies or of commands.
+    blocked_transfers: [Option<ClientTransfer>; 2],
     bytes_without_login: usize,
-    /// Whether a command has ended or a reply has left since the last check for a stall.
-    has_progressed: bool,
+    /// The account's moved bytes at the last check for a stall, if the client was awaited then.
+    moved_at_check: Option<u64>,
 }
 
 pub(crate) async fn serve(socket: Box<dyn ClientSocket>, session: RespSession) -> io::Result<()> {
-    let pipeline = open_pipeline(session.server().clone(), session.server().order);
-    let charge = Charge::new(&session.client.account, 0);
+    let account = &session.client.account;
     let mut connection = RespConnection {
         socket,
-        session,
-        pipeline,
+        pipeline: open_pipeline(session.server().clone(), session.server().order, Some(account)),
         origins: VecDeque::new(),
-        output: BytesMut::new(),
+        output: ReplyOutput::default(),
         gather_timeout: None,
         parser: RespParser::default(),
         input: BytesMut::new(),
-        backlog: VecDeque::new(),
-        backlog_timeout: None,
-        charge,
-        word_room: WordRoom::default(),
+        has_unparsed: false,
+        backlog: Backlog::new(Charge::new(account, 0)),
+        has_dropped_input: false,
+        charge: Charge::new(account, 0),
+        incoming: IncomingRequest::new(account),
+        blocked_transfers: [None, None],
         bytes_without_login: 0,
-        has_progressed: true,
+        moved_at_check: None,
+        session,
     };
     let ended = connection.exchange().await;
     if let Err(error) = &ended {
@@ -128,18 +142,42 @@ impl RespConnection {
         if self.session.subscriber.take().is_some_and(|it| it.has_overflowed()) {
             return Err(io::Error::other("the subscriber does not read"));
         }
-        timeout(RESP_STALL_TIMEOUT, async {
-            poll_fn(|context| self.poll_last_replies(context)).await?;
-            self.socket.shutdown().await
-        })
-        .await?
+        self.write_last_replies().await?;
+        timeout(RESP_STALL_TIMEOUT, self.socket.shutdown()).await??;
+        if self.has_dropped_input {
+            // Closing with unread input would reset the connection, and could lose the replies.
+            let mut sink = tokio::io::sink();
+            let drain = timeout(RESP_STALL_TIMEOUT, tokio::io::copy(&mut self.socket, &mut sink));
+            drop(Box::pin(self.session.stop.run_until_cancelled(drain)).await);
+        }
+        Ok(())
+    }
+
+    /// A client that has asked to close may take its time. It also may finish writing before it reads.
+    async fn write_last_replies(&mut self) -> io::Result<()> {
+        loop {
+            let moved_before = self.session.client.account.moved_bytes();
+            let write = poll_fn(|context| {
+                let written = self.output.poll_write(&mut self.socket, &self.session, context);
+                self.count_buffers();
+                match written {
+                    Poll::Pending => self.poll_dropping_input(context).map(Err),
+                    written => written,
+                }
+            });
+            let written = timeout(RESP_STALL_TIMEOUT, write).await;
+            let has_moved = self.session.client.account.moved_bytes() > moved_before;
+            if written.is_ok() || !has_moved || self.session.stop.is_cancelled() {
+                return written?;
+            }
+        }
     }
 
     /// Runs the complete commands of a client that has left. If this node has ended the connection, the
     /// client may be repeating them elsewhere, so only a command that has begun is finished.
     async fn finish_alone(mut self, has_client_left: bool) {
         self.socket = Box::new(tokio::io::empty());
-        self.output = BytesMut::new();
+        self.output = ReplyOutput::default();
         self.session.subscriber = None;
         let stop = self.session.stop.clone();
         let run_all = async {
@@ -150,26 +188,73 @@ impl RespConnection {
             }
         };
         stop.run_until_cancelled(run_all).await;
-        self.backlog.clear();
+        self.session.is_closing = true;
         self.count_buffers();
         if self.pipeline.is_within_command() {
             poll_fn(|context| self.pipeline.poll_reply(context)).await;
         }
     }
 
+    fn budget(&self) -> &ClientBudget {
+        self.session.client.account.budget()
+    }
+
     fn poll_and_count(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let polled = self.poll_work(context);
         self.count_buffers();
+        if polled.is_pending() && self.pipeline.is_empty() {
+            buffers::give_back(&mut self.input);
+            self.output.give_back_buffer();
+        }
         polled
     }
 
     fn count_buffers(&mut self) {
-        let unparsed = self.input.len() + self.backlog.len() * RESP_READ_BYTES_MAX;
-        let in_transaction = self.session.transaction.as_ref().map_or(0, |it| it.bytes);
-        let commands = self.parser.buffered_bytes() + in_transaction + self.pipeline.bytes();
-        let bytes = unparsed + commands + self.output.len();
+        if self.session.is_closing {
+            self.drop_input();
+        }
+        self.count_commands();
+        let queue = self.pipeline.size();
+        let bytes = self.count_unfinished_bytes() + queue.bytes + self.output.memory_bytes();
+        // Replies behind a step that has none keep no room, because that step may wait for it.
+        let leaving_bytes = if self.pipeline.has_finished_reply() { queue.reply_bytes } else { 0 };
+        let mut charged_bytes = 0;
+        let mut transfers = [None, None];
+        if let Some(replies) = self.pipeline.reply_charge() {
+            replies.shrink_to(self.output.memory_bytes() + leaving_bytes);
+            charged_bytes = replies.bytes();
+            if self.output.is_blocked() {
+                let direction = TransferDirection::Outgoing;
+                transfers =
+                    [replies.begin_transfer(direction), self.incoming.begin_transfer(direction)];
+            }
+        }
+        self.blocked_transfers = transfers;
+        let bytes = bytes - charged_bytes;
         // Small changes are ignored, because all event loops share the total.
         self.charge.set_bytes(bytes - bytes % RESP_BUFFER_STEP_BYTES);
+    }
+
+    /// The input, and the command or transaction that it belongs to.
+    fn count_unfinished_bytes(&self) -> usize {
+        let transaction = self.session.transaction.as_ref();
+        let in_transaction = transaction.map_or(0, QueuedCommands::memory_bytes);
+        self.input.len() + self.parser.buffered_bytes() + in_transaction
+    }
+
+    fn count_commands(&mut self) {
+        let unparsed_bytes = if self.has_unparsed { self.input.len() } else { 0 };
+        let arriving_bytes = self.count_unfinished_bytes() - unparsed_bytes;
+        self.incoming.set_bytes(arriving_bytes, self.pipeline.size().large_command_bytes);
+    }
+
+    fn drop_input(&mut self) {
+        self.has_dropped_input |= !self.backlog.is_empty() || self.has_unparsed;
+        self.backlog.clear();
+        self.input = BytesMut::new();
+        self.has_unparsed = false;
+        self.parser = RespParser::default();
+        self.session.transaction = None;
     }
 
     fn is_finished(&self) -> bool {
@@ -181,30 +266,34 @@ impl RespConnection {
         let mut bytes_read = 0;
         loop {
             let has_more_replies = self.take_replies(context);
-            self.word_room.note_progress(self.parser.awaited_bytes(), self.pipeline.is_empty());
-            let is_blocked =
-                !self.gathers_replies(context) && self.poll_write(context)?.is_pending();
-            if is_blocked && self.output.len() >= RESP_REPLY_BYTES_MAX {
+            let is_blocked = !self.gathers_replies(context)
+                && self.output.poll_write(&mut self.socket, &self.session, context)?.is_pending();
+            let is_output_full = is_blocked && self.output.is_full(self.budget());
+            if is_output_full {
                 self.pipeline.collect_answers(context);
-                return self.poll_backlog(context).map(Err);
+            }
+            if is_output_full || (is_blocked && self.pipeline.is_waiting_for_room()) {
+                self.incoming.pause();
+                return self.poll_backlog(context);
             }
             if has_more_replies || self.is_finished() || bytes_read >= RESP_BUFFER_BYTES / 2 {
                 return Poll::Ready(Ok(()));
             }
-            // A subscriber gets its publications only while no reply is due.
-            let has_room = if self.session.subscriber.is_some() {
-                self.pipeline.is_empty()
-            } else {
-                self.pipeline.has_room()
-            };
-            if self.session.is_closing || !has_room {
+            if self.session.is_closing || !self.takes_commands() {
+                self.incoming.pause();
                 return Poll::Pending;
+            }
+            if self.has_unparsed {
+                self.parse_input(0);
+                bytes_read += RESP_BUFFER_BYTES;
+                continue;
             }
             // In the inbox, a message is shared with the other subscribers.
             let has_publications = !is_blocked && self.take_publications(context);
             match self.poll_read(context)? {
                 Poll::Ready(read) => {
                     bytes_read += read;
+                    self.session.is_closing |= read == 0;
                     self.parse_input(read);
                 }
                 Poll::Pending if has_publications => {}
@@ -213,15 +302,27 @@ impl RespConnection {
         }
     }
 
+    fn takes_commands(&self) -> bool {
+        // A subscriber gets its publications only while no reply is due.
+        if self.session.subscriber.is_some() {
+            return self.pipeline.is_empty();
+        }
+        self.pipeline.has_room() && !self.is_queue_too_long()
+    }
+
+    /// True if memory is short, and the pipeline has all that any connection may have.
+    fn is_queue_too_long(&self) -> bool {
+        self.pipeline.size().bytes >= BUDGET_FREE_BYTES && self.budget().is_short()
+    }
+
     /// Moves finished replies to `output`. Returns true if `output` has had no room for all of them.
     fn take_replies(&mut self, context: &mut Context<'_>) -> bool {
         self.queue_planned_work();
-        let bytes_max = RESP_REPLY_BYTES_MAX.min(self.output.len() + VALUE_RESPONSE_BYTES);
-        while self.output.len() < bytes_max {
+        while !self.output.is_full(self.budget()) {
             let Poll::Ready(Some(reply)) = self.pipeline.poll_reply(context) else { return false };
             let origin = self.origins.pop_front().unwrap_or_default();
             self.session.server().stats.count_reply(&origin, &reply);
-            self.output.extend_from_slice(&reply);
+            self.output.buffer().extend_from_slice(&reply);
         }
         true
     }
@@ -264,29 +365,22 @@ impl RespConnection {
     }
 
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        if self.session.is_logged_in() {
-            let account = &self.session.client.account;
-            let word_bytes = self.parser.awaited_bytes();
-            ready!(self.word_room.poll_room(
-                account,
-                word_bytes,
-                self.pipeline.is_empty(),
-                context
-            ));
-        }
-        // Words that wait keep their buffer alive, so a new one is only for when that is nearly full.
-        if !self.input.try_reclaim(RESP_BUFFER_BYTES)
-            && self.input.capacity() - self.input.len() < RESP_BUFFER_BYTES / 4
-        {
-            self.input.reserve(RESP_BUFFER_BYTES);
-        }
-        free_if_large(&mut self.input);
-        if let Some(piece) = self.backlog.pop_front() {
-            self.input.extend_from_slice(&piece);
-            return Poll::Ready(Ok(piece.len()));
-        }
-        let mut room = (&mut self.input).limit(RESP_READ_BYTES_MAX);
-        poll_read_buf(Pin::new(&mut self.socket), context, &mut room)
+        self.count_commands();
+        let received_bytes = self.count_unfinished_bytes() - self.input.len();
+        let expected_bytes = received_bytes + self.parser.awaited_bytes();
+        let bytes_max = ready!(self.incoming.poll_room(context, expected_bytes));
+        buffers::reserve_input(&mut self.input);
+        let read = match self.backlog.take_piece(&mut self.input) {
+            Some(read) => read,
+            None => {
+                let mut room = (&mut self.input).limit(bytes_max);
+                let read = ready!(poll_read_buf(Pin::new(&mut self.socket), context, &mut room))?;
+                self.output.note_input(read, self.session.client.account.budget());
+                read
+            }
+        };
+        self.incoming.note_read(read);
+        Poll::Ready(Ok(read))
     }
 
     /// Called between commands, so that no publication gets into the middle of a reply. Returns whether
@@ -297,9 +391,9 @@ impl RespConnection {
         }
         self.session.forget_revoked_key();
         let Some(subscriber) = &mut self.session.subscriber else { return true };
-        let replies = &mut self.output;
+        let replies = self.output.buffer();
         let before = replies.len();
-        while replies.len() < before + RESP_READ_BYTES_MAX
+        while replies.len() < before + RESP_PUBLICATIONS_PER_WRITE_BYTES
             && let Poll::Ready(publication) = subscriber.poll_next(context)
         {
             ReplyWriter::new(replies, self.session.plan.is_resp3).put(&publication);
@@ -307,72 +401,48 @@ impl RespConnection {
         replies.len() > before
     }
 
-    /// Reads while the client does not. A connection that is closing drops what it reads. Only an error
-    /// ends the wait.
-    fn poll_backlog(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
-        while self.backlog.back().is_none_or(|piece| !piece.is_empty()) {
-            if self.session.is_closing {
-                self.backlog.clear();
-            } else if self.backlog.len() * RESP_READ_BYTES_MAX > RESP_BACKLOG_BYTES_MAX {
-                let timer = self
-                    .backlog_timeout
-                    .get_or_insert_with(|| Box::pin(sleep(RESP_BACKLOG_TIMEOUT)));
-                ready!(timer.as_mut().poll(context));
-                self.session.close_with(RespError::new(format!(
-                    "ERR the pipeline is too long, and the rest was not executed: read replies before \
-                     you have written {RESP_BACKLOG_BYTES_MAX} bytes"
-                )));
-                continue;
+    /// Reads while the client does not. Returns `Ready` after each read, because commands may go on.
+    fn poll_backlog(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.session.is_closing {
+            return self.poll_dropping_input(context).map(Err);
+        }
+        match ready!(self.backlog.poll_read(&mut self.socket, context))? {
+            BacklogEvent::Read(bytes) => {
+                self.output.note_input(bytes, self.session.client.account.budget());
             }
-            let open = self.backlog.pop_back_if(|piece| piece.len() < RESP_READ_BYTES_MAX);
-            let mut piece = open.unwrap_or_else(|| BytesMut::with_capacity(RESP_READ_BYTES_MAX));
-            let room = RESP_READ_BYTES_MAX - piece.len();
-            let read =
-                poll_read_buf(Pin::new(&mut self.socket), context, &mut (&mut piece).limit(room));
-            if !piece.is_empty() {
-                self.backlog.push_back(piece);
-            }
+            BacklogEvent::Overflow(error) => self.session.close_with(error),
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Lets a client finish writing to a connection that is closing. Only an error ends the wait.
+    fn poll_dropping_input(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
+        loop {
+            buffers::reserve_input(&mut self.input);
+            let read = poll_read_buf(Pin::new(&mut self.socket), context, &mut self.input);
+            self.input.clear();
             match ready!(read) {
-                Ok(0) => self.backlog.push_back(BytesMut::new()),
-                Ok(_) => self.has_progressed = true,
+                Ok(0) => return Poll::Pending,
+                Ok(bytes) => self.incoming.note_read(bytes),
                 Err(error) => return Poll::Ready(error),
             }
+            self.has_dropped_input = true;
         }
-        Poll::Pending
-    }
-
-    /// Writes the remaining replies. Also reads, because a client may finish writing before it reads.
-    fn poll_last_replies(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.poll_write(context) {
-            Poll::Pending => self.poll_backlog(context).map(Err),
-            written => written,
-        }
-    }
-
-    fn poll_write(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let replies = &mut self.output;
-        while !replies.is_empty() {
-            match ready!(poll_write_buf(Pin::new(&mut self.socket), context, replies))? {
-                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                written => self.session.server().totals.output_bytes.add(written),
-            }
-            self.has_progressed = true;
-            self.backlog_timeout = None;
-        }
-        free_if_large(replies);
-        Pin::new(&mut self.socket).poll_flush(context)
     }
 
     fn parse_input(&mut self, read: usize) {
-        self.session.is_closing |= read == 0;
         self.session.forget_revoked_key();
         let commands = self.parse_commands();
-        if commands > 0 {
-            self.word_room.finish_word();
+        if commands > 0 && self.session.transaction.is_none() {
+            self.incoming.finish();
+        }
+        let is_too_large =
+            self.count_unfinished_bytes() > self.session.server().command_bytes_max();
+        if is_too_large && self.parser.is_in_command() && !self.has_unparsed {
+            self.parser.skip_command();
+            self.has_unparsed = !self.input.is_empty();
         }
         let session = &mut self.session;
-        // A command with a million keys may take long to arrive.
-        self.has_progressed |= commands > 0 || read >= RESP_BUFFER_BYTES / 2;
         session.server().totals.commands.add(commands);
         session.server().totals.input_bytes.add(read);
         if session.is_logged_in() {
@@ -390,9 +460,14 @@ impl RespConnection {
         let server = self.session.server().clone();
         let mut reader = None;
         let mut count = 0;
+        self.has_unparsed = false;
         while !self.session.is_closing {
+            if count > 0 && (self.output.is_full(self.budget()) || self.is_queue_too_long()) {
+                self.has_unparsed = !self.input.is_empty();
+                break;
+            }
             let session = &mut self.session;
-            let is_next = self.pipeline.is_empty() && self.output.len() < VALUE_RESPONSE_BYTES;
+            let is_next = self.pipeline.is_empty();
             match self.parser.parse(&mut self.input) {
                 Ok(Some(ParsedCommand::TooLarge)) => {
                     session.plan.origin.command =
@@ -404,7 +479,7 @@ impl RespConnection {
                     let is_answered = key.is_some_and(|key| {
                         let reader =
                             reader.get_or_insert_with(|| LocalReader::new(&server.store.values));
-                        answer_get(session, reader, &key, &mut self.output)
+                        answer_get(session, reader, &key, self.output.buffer())
                     });
                     if !is_answered {
                         commands::plan(session, self.parser.words_mut());
@@ -421,13 +496,25 @@ impl RespConnection {
 
     /// Fails if the client has stalled or has not logged in. An idle client does not count as stalled.
     fn check_stall(&mut self) -> io::Result<()> {
+        if !self.session.is_logged_in() {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
         let is_in_command = !self.input.is_empty() || self.parser.is_in_command();
-        let waits_for_client =
-            !self.output.is_empty() || (is_in_command && self.pipeline.is_empty());
-        let is_idle = !waits_for_client || self.word_room.is_waiting();
-        let has_progressed = std::mem::replace(&mut self.has_progressed, is_idle);
-        let is_alive = self.session.is_logged_in() && (is_idle || has_progressed);
-        if is_alive { Ok(()) } else { Err(io::ErrorKind::TimedOut.into()) }
+        let waits_for_command =
+            is_in_command && self.pipeline.is_empty() && !self.incoming.is_waiting();
+        let waits_for_client = waits_for_command || !self.output.is_empty();
+        let moved = waits_for_client.then(|| self.session.client.account.moved_bytes());
+        let moved_before = std::mem::replace(&mut self.moved_at_check, moved);
+        if waits_for_client && moved == moved_before {
+            self.budget().pressure().count_cut(CutReason::Pause);
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        if self.pipeline.is_empty() {
+            self.pipeline.shrink();
+            self.origins.shrink_to_fit();
+            self.session.plan.work.shrink_to_fit();
+        }
+        Ok(())
     }
 }
 
@@ -457,11 +544,4 @@ fn answer_get(
     session.server().stats.count_call(commands::GET);
     ReplyWriter::new(output, session.plan.is_resp3).put_bulk(value.as_deref());
     true
-}
-
-/// One large value must not make a pooled connection large for hours.
-fn free_if_large(buffer: &mut BytesMut) {
-    if buffer.is_empty() && buffer.try_reclaim(4 * RESP_BUFFER_BYTES) {
-        *buffer = BytesMut::with_capacity(RESP_BUFFER_BYTES);
-    }
 }

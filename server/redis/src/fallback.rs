@@ -14,13 +14,13 @@ use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use switchboard_engine::{Expiry, KeyRouting, ValueKey, ValueOperation, WriteValue};
 use switchboard_node::{KeyPlacement, StoreNode, ValueCallError};
-use switchboard_process::budget::{BudgetFull, Charge};
+use switchboard_process::budget::{BudgetFull, Charge, ClientAccount};
 use tokio::time::Instant;
 
 use crate::{
     RespError, RespReply,
     limits::{HOLD_MAX, RESP_BUFFER_BYTES},
-    pipeline::CommandPipeline,
+    pipeline::{CommandPipeline, FallbackAnswer},
     replies::{ReplyWriter, encode_error, encode_reply, split_array, take_line},
     results::{CONTENDED, RespResult, build_copy, check_value_len, check_write, is_applied},
     server::{RespServer, StepOrder},
@@ -30,12 +30,20 @@ use crate::{
     },
 };
 
+/// A marker, the number of items, and the end of the line.
+const ARRAY_HEAD_BYTES_MAX: usize = 16;
+
 /// Joins only equal keys.
 const KEY_BY_KEY: KeyPlacement =
     KeyPlacement { shards: 0, routing: KeyRouting::WholeKey, has_executors: false };
 
-pub(crate) fn open_pipeline(server: Arc<RespServer>, order: StepOrder) -> CommandPipeline {
-    CommandPipeline::new(server, order, run_first)
+/// Without an `account`, the replies take no room: the caller has to bound them.
+pub(crate) fn open_pipeline(
+    server: Arc<RespServer>,
+    order: StepOrder,
+    account: Option<&Arc<ClientAccount>>,
+) -> CommandPipeline {
+    CommandPipeline::new(server, order, run_first, account)
 }
 
 /// Runs steps in a pipeline of their own.
@@ -45,7 +53,7 @@ pub(crate) async fn run_steps(
     mut steps: impl Iterator<Item = RespStep>,
     mut on_reply: impl FnMut(Bytes),
 ) {
-    let mut pipeline = open_pipeline(server.clone(), order);
+    let mut pipeline = open_pipeline(server.clone(), order, None);
     loop {
         while pipeline.has_room()
             && let Some(step) = steps.next()
@@ -67,13 +75,24 @@ fn run_first(
     server: Arc<RespServer>,
     order: StepOrder,
     steps: Vec<Arc<RespStep>>,
-) -> BoxFuture<'static, Vec<Bytes>> {
+    may_wait: bool,
+) -> BoxFuture<'static, FallbackAnswer> {
     Box::pin(async move {
         let replies = plain::run_first(&server, order, &steps).await;
         if !replies.is_empty() {
-            return replies;
+            return FallbackAnswer::Replies(replies);
         }
-        vec![run_one(&server, &steps[0]).await.unwrap_or_else(encode_error)]
+        if let RespStep::Single(call) = &*steps[0]
+            && let CallTarget::Command(command, keys) = &call.target
+            && command.keys == KeyArguments::Listed
+            && !KEY_BY_KEY.can_join(call.keys())
+            && command.check(keys).is_ok()
+        {
+            return read_key_by_key(&server, divide_call(call, *command, keys), may_wait).await;
+        }
+        FallbackAnswer::Replies(vec![
+            run_one(&server, &steps[0]).await.unwrap_or_else(encode_error),
+        ])
     })
 }
 
@@ -164,23 +183,53 @@ async fn run_parts(
     array.finish()
 }
 
+/// Returns a step for each key.
+fn divide_call<'a>(
+    call: &'a StepCall,
+    command: DataCommand,
+    arguments: &'a [Bytes],
+) -> impl ExactSizeIterator<Item = RespStep> + 'a {
+    let words_per_key = command.keys.words_per_key();
+    (0..arguments.len()).step_by(words_per_key).map(move |start| {
+        let target = CallTarget::Command(command, arguments[start..][..words_per_key].into());
+        RespStep::Single(StepCall { target, ..*call })
+    })
+}
+
+/// The read has no effect, so it is refused as a whole if an item has no room.
+async fn read_key_by_key(
+    server: &Arc<RespServer>,
+    steps: impl ExactSizeIterator<Item = RespStep>,
+    may_wait: bool,
+) -> FallbackAnswer {
+    server.totals.count_divided_step();
+    let mut array = ArrayBuilder { gives_way: may_wait, ..ArrayBuilder::new(server, steps.len()) };
+    let add = |reply| split_array(reply, 1).for_each(|item| array.push(&item));
+    run_steps(server, StepOrder::Key, steps, add).await;
+    let wanted_bytes = array.wanted_bytes;
+    let bytes_max = server.reply_bytes_max();
+    let reply = if !array.has_left_out {
+        array.finish()
+    } else if wanted_bytes > bytes_max {
+        encode_error(RespError::new(format!(
+            "ERR the reply is too large: it has {wanted_bytes} bytes, and this node's memory allows \
+             {bytes_max}. Ask for fewer keys at once"
+        )))
+    } else if may_wait {
+        return FallbackAnswer::LacksRoom(wanted_bytes + ARRAY_HEAD_BYTES_MAX);
+    } else {
+        encode_error(RespError::new(format!("TRYAGAIN {BudgetFull}")))
+    };
+    FallbackAnswer::Replies(vec![reply])
+}
+
 async fn run_key_by_key(
     server: &Arc<RespServer>,
     call: &StepCall,
     command: DataCommand,
     arguments: &[Bytes],
 ) -> Bytes {
-    let words_per_key = command.keys.words_per_key();
-    let steps = (0..arguments.len()).step_by(words_per_key).map(|start| {
-        let target = CallTarget::Command(command, arguments[start..][..words_per_key].into());
-        RespStep::Single(StepCall { target, ..*call })
-    });
-    if command.keys == KeyArguments::Listed {
-        let mut array = ArrayBuilder::new(server, arguments.len());
-        let add = |reply| split_array(reply, 1).for_each(|item| array.push(&item));
-        run_steps(server, StepOrder::Key, steps, add).await;
-        return array.finish_read();
-    }
+    let steps = divide_call(call, command, arguments);
     let mut sum = 0;
     let mut first_error = None;
     let add = |mut reply: Bytes| {
@@ -210,6 +259,8 @@ pub(crate) struct ArrayBuilder<'a> {
     /// The size with the items that were left out.
     wanted_bytes: usize,
     has_left_out: bool,
+    /// True for a read that can wait for room. It leaves some to those that have waited already.
+    gives_way: bool,
 }
 
 impl<'a> ArrayBuilder<'a> {
@@ -217,7 +268,7 @@ impl<'a> ArrayBuilder<'a> {
         let mut bytes = BytesMut::new();
         ReplyWriter::resp2(&mut bytes).put_array_head(len);
         let charge = Charge::new(&server.shared_account, 0);
-        Self { server, bytes, charge, wanted_bytes: 0, has_left_out: false }
+        Self { server, bytes, charge, wanted_bytes: 0, has_left_out: false, gives_way: false }
     }
 
     /// An error stands for an item that has no room. Its command has run nevertheless.
@@ -237,29 +288,15 @@ impl<'a> ArrayBuilder<'a> {
         if is_short || self.wanted_bytes <= RESP_BUFFER_BYTES {
             return true;
         }
+        let budget = &self.server.store.budget;
         !self.has_left_out
+            && (!self.gives_way || budget.has_backlog_room())
             && self.wanted_bytes <= self.server.reply_bytes_max()
-            && self.server.store.budget.has_room_for(item.len())
+            && budget.has_room_for(item.len())
     }
 
     pub(crate) fn finish(self) -> Bytes {
         self.bytes.freeze()
-    }
-
-    /// Finishes the reply to a command without effect. It is refused as a whole if an item is missing.
-    pub(crate) fn finish_read(self) -> Bytes {
-        if !self.has_left_out {
-            return self.finish();
-        }
-        let bytes_max = self.server.reply_bytes_max();
-        if self.wanted_bytes <= bytes_max {
-            return encode_error(RespError::new(format!("TRYAGAIN {BudgetFull}")));
-        }
-        encode_error(RespError::new(format!(
-            "ERR the reply is too large: it has {} bytes, and this node's memory allows \
-             {bytes_max}. Ask for fewer keys at once",
-            self.wanted_bytes
-        )))
     }
 }
 

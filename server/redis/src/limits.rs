@@ -5,7 +5,6 @@ use std::time::Duration;
 use switchboard_api::limits;
 pub(crate) use switchboard_node::limits::{
     CLIENT_NEWS_TIMEOUT, HOLD_MAX, RETRY_AFTER, VALUE_BATCH_BYTES_MAX, VALUE_CHANGES_MAX,
-    VALUE_RESPONSE_BYTES,
 };
 
 // The Redis protocol
@@ -31,16 +30,14 @@ pub(crate) const RESP_SKIPPED_BYTES_MAX: usize = 1 << 30;
 pub(crate) const RESP_LOGIN_BYTES_MAX: usize = 16 << 10;
 /// The usual size of a connection's buffers.
 pub(crate) const RESP_BUFFER_BYTES: usize = 16 << 10;
-/// A connection executes nothing while this many bytes of replies wait for its client.
+/// Maximum size of the replies that wait for a client which keeps writing without reading.
 pub(crate) const RESP_REPLY_BYTES_MAX: usize = 32 << 20;
-/// While its replies wait, a connection keeps this many bytes of further commands.
+/// While its replies wait, a connection keeps at most this many bytes of further commands.
 pub(crate) const RESP_BACKLOG_BYTES_MAX: usize = 256 << 20;
 /// A client whose backlog is full, and that reads nothing for this time, gets an error.
 pub(crate) const RESP_BACKLOG_TIMEOUT: Duration = Duration::from_secs(5);
-/// A word or a forwarded reply of this size needs room in the budget of all clients.
+/// A reply of this size to a read of another node needs room in the budget of all clients.
 pub(crate) const RESP_LARGE_BYTES: usize = 64 << 10;
-/// How long such a word waits for room, before it is read nevertheless.
-pub(crate) const RESP_ROOM_WAIT_MAX: Duration = Duration::from_secs(60);
 /// For how long the commands of a client that has left still run.
 pub(crate) const RESP_ORPHAN_TIME_MAX: Duration = Duration::from_secs(10);
 /// A subscriber is dropped when more bytes of publications wait for it. They have room for both events
@@ -65,7 +62,7 @@ pub(crate) const RESP_SCRIPT_BYTES_MAX: usize = 64 << 20;
 pub(crate) const RESP_QUEUE_ENTRIES_MAX: usize = 4_096;
 /// A connection is not read while its waiting commands have this many bytes.
 pub(crate) const RESP_QUEUE_BYTES_MAX: usize = 4 << 20;
-/// An idle connection keeps room for this many commands.
+/// A connection that is in use keeps room for this many commands.
 pub(crate) const RESP_QUEUE_ENTRIES_KEPT: usize = 64;
 /// Maximum size of a request with several steps.
 pub(crate) const RESP_REQUEST_BYTES_MAX: usize = 256 << 10;
@@ -73,8 +70,7 @@ pub(crate) const RESP_REQUEST_BYTES_MAX: usize = 256 << 10;
 pub(crate) const RESP_WATCHED_KEYS_MAX: usize = 16_384;
 /// The time for a TLS handshake, and then for the login.
 pub(crate) const RESP_LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// A client that neither finishes its command nor reads a reply is closed after once to twice this
-/// time.
+/// A client that moves no byte of its command or its replies is closed after once to twice this time.
 pub(crate) const RESP_STALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// After this idle time, the system asks whether the client's machine is still there.
 pub(crate) const RESP_KEEP_ALIVE: Duration = Duration::from_secs(120);

@@ -48,6 +48,13 @@ impl RespParser {
         if self.is_in_command() { data_bytes + size_of_val(&self.words[..]) } else { 0 }
     }
 
+    /// Drops the words of the unfinished command but its name, and skips its rest.
+    pub fn skip_command(&mut self) {
+        self.is_too_large = true;
+        self.awaited_bytes = 0;
+        self.words = Vec::from_iter(self.words.first().map(|name| Bytes::copy_from_slice(name)));
+    }
+
     /// Whether a command has begun and not ended.
     #[must_use]
     pub fn is_in_command(&self) -> bool {
@@ -134,7 +141,10 @@ impl RespParser {
         self.is_too_large |=
             len > RESP_WORD_BYTES_MAX || self.bytes + total > RESP_COMMAND_BYTES_MAX;
         match input.get(total - 2..total) {
-            _ if self.is_too_large => self.to_skip = total,
+            _ if self.is_too_large => {
+                self.words.truncate(1);
+                self.to_skip = total;
+            }
             None => {
                 self.awaited_bytes = total;
                 return Ok(false);

@@ -2,9 +2,11 @@
 //!
 //! Steps go to their leader in requests, and each request names the one before it. If a request is not
 //! answered in full, the leader refuses the later ones too. The pipeline then *rewinds*: it waits for
-//! all answers, and sends the rest again with the same tickets.
+//! all answers, and sends the rest again with the same tickets. If a reply has had no room, the pipeline
+//! first waits for that room.
 
 mod queue;
+mod reply_account;
 mod requests;
 
 use std::{
@@ -20,11 +22,13 @@ use futures::{FutureExt as _, future::BoxFuture};
 use switchboard_api::limits::ITEMS_PER_BATCH_MAX;
 use switchboard_engine::parse_integer;
 use switchboard_node::{ValueCallError, limits::HOLD_PAUSE_MAX};
+use switchboard_process::budget::{Charge, ClientAccount};
 use switchboard_raft::executor::StepStop;
 use tokio::time::{Sleep, sleep};
 
 use self::{
-    queue::{CommandQueue, QueueEntry},
+    queue::{CommandQueue, EntrySize, QueueEntry},
+    reply_account::ReplyAccount,
     requests::SentRequests,
 };
 use crate::{
@@ -32,12 +36,20 @@ use crate::{
     notices::{Notice, NoticeKind},
     replies::{ReplyWriter, encode_error, split_array},
     server::{RespServer, StepOrder},
-    step::{RespStep, Transaction},
+    step::{RespStep, Transaction, reply_room::ReplyRoom},
 };
 
-/// Runs at least the first of some steps that no executor can take, and returns their replies.
+/// Runs at least the first of some steps that no executor can take. The last argument is true if a
+/// read may ask to wait for room.
 pub(crate) type RunFallback =
-    fn(Arc<RespServer>, StepOrder, Vec<Arc<RespStep>>) -> BoxFuture<'static, Vec<Bytes>>;
+    fn(Arc<RespServer>, StepOrder, Vec<Arc<RespStep>>, bool) -> BoxFuture<'static, FallbackAnswer>;
+
+pub(crate) enum FallbackAnswer {
+    /// The replies to the first steps.
+    Replies(Vec<Bytes>),
+    /// The first step is a read whose reply needs this much room.
+    LacksRoom(usize),
+}
 
 enum PipelinePhase {
     Sending,
@@ -46,7 +58,8 @@ enum PipelinePhase {
         is_failure: bool,
     },
     Pausing(Pin<Box<Sleep>>),
-    Fallback(BoxFuture<'static, Vec<Bytes>>),
+    WaitingForRoom(BoxFuture<'static, Charge>),
+    Fallback(BoxFuture<'static, (FallbackAnswer, ReplyRoom)>),
 }
 
 pub(crate) struct CommandPipeline {
@@ -64,13 +77,14 @@ impl CommandPipeline {
         server: Arc<RespServer>,
         order: StepOrder,
         run_fallback: RunFallback,
+        account: Option<&Arc<ClientAccount>>,
     ) -> Self {
         Self {
             server,
             order,
             run_fallback,
             queue: CommandQueue::default(),
-            requests: SentRequests::default(),
+            requests: SentRequests::new(account.map(ReplyAccount::new)),
             phase: PipelinePhase::Sending,
             last_pause: Duration::ZERO,
         }
@@ -103,14 +117,37 @@ impl CommandPipeline {
         self.queue.push(size, QueueEntry::Publication(Box::new(publication)));
     }
 
-    /// Moves the answers that have arrived into the queue, where their bytes count. Sends nothing.
+    /// For a connection that takes no replies now. Moves the answers that have arrived into the queue,
+    /// where their bytes count. Sends nothing, and leaves the room that it waits for to others.
     pub(crate) fn collect_answers(&mut self, context: &mut Context<'_>) {
         while !self.requests.is_empty() && self.poll_answer(context).is_ready() {}
+        if self.is_waiting_for_room() {
+            self.phase = PipelinePhase::Sending;
+        }
     }
 
-    /// The bytes of the commands and replies in the queue.
-    pub(crate) fn bytes(&self) -> usize {
-        self.queue.bytes()
+    pub(crate) fn is_waiting_for_room(&self) -> bool {
+        matches!(self.phase, PipelinePhase::WaitingForRoom(_))
+    }
+
+    /// True if the next reply waits only for the connection to take it.
+    pub(crate) fn has_finished_reply(&mut self) -> bool {
+        matches!(self.queue.front_mut(), Some(QueueEntry::StepReply(_) | QueueEntry::Reply(_)))
+    }
+
+    /// The commands and replies in the queue.
+    pub(crate) fn size(&self) -> EntrySize {
+        self.queue.size()
+    }
+
+    /// The room of the replies that have arrived. The caller shrinks it as they leave.
+    pub(crate) fn reply_charge(&mut self) -> Option<&mut Charge> {
+        self.requests.replies.as_mut().map(|replies| &mut replies.charge)
+    }
+
+    /// Frees the memory that an idle pipeline keeps for later commands.
+    pub(crate) fn shrink(&mut self) {
+        self.queue.shrink();
     }
 
     /// True if the first command has begun on this node, where it may run in several parts.
@@ -157,12 +194,13 @@ impl CommandPipeline {
     /// Called while the first entry is a step. Returns `Ready` after any progress.
     fn poll_steps(&mut self, context: &mut Context<'_>) -> Poll<()> {
         match &mut self.phase {
-            PipelinePhase::Sending => {
-                self.requests.send(&mut self.queue, &self.server.store.values, self.order);
-                if !self.requests.is_empty() {
-                    return self.poll_answer(context);
-                }
-                self.start_fallback();
+            PipelinePhase::Sending => match self.wait_for_lacking_room() {
+                Some(room) => self.phase = PipelinePhase::WaitingForRoom(room),
+                None => return self.send(context),
+            },
+            PipelinePhase::WaitingForRoom(room) => {
+                let charge = ready!(room.poll_unpin(context));
+                return self.send_with_room(charge, context);
             }
             PipelinePhase::Rewinding { .. } if !self.requests.is_empty() => {
                 return self.poll_answer(context);
@@ -178,11 +216,72 @@ impl CommandPipeline {
                 self.rewind();
             }
             PipelinePhase::Fallback(run) => {
-                self.queue.answer_first_steps(ready!(run.poll_unpin(context)));
+                let (answer, room) = ready!(run.poll_unpin(context));
                 self.phase = PipelinePhase::Sending;
+                match answer {
+                    FallbackAnswer::Replies(replies) => self.finish_fallback(replies, room),
+                    FallbackAnswer::LacksRoom(bytes) => self.set_lacking_bytes(0, bytes),
+                }
             }
         }
         Poll::Ready(())
+    }
+
+    fn send(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        self.requests.send(&mut self.queue, &self.server.store.values, self.order);
+        if !self.requests.is_empty() {
+            return self.poll_answer(context);
+        }
+        self.start_fallback();
+        Poll::Ready(())
+    }
+
+    /// `None` unless the first step has to wait before it is sent again.
+    fn wait_for_lacking_room(&mut self) -> Option<BoxFuture<'static, Charge>> {
+        let first = self.queue.step_at(self.queue.first_position())?;
+        if first.lacking_reply_bytes == 0 || !self.requests.is_empty() {
+            return None;
+        }
+        Some(self.requests.replies.as_ref()?.wait_for_room(first.lacking_reply_bytes))
+    }
+
+    fn send_with_room(&mut self, room: Charge, context: &mut Context<'_>) -> Poll<()> {
+        self.phase = PipelinePhase::Sending;
+        self.set_lacking_bytes(0, 0);
+        self.set_reserved(Some(room));
+        let progress = self.send(context);
+        self.set_reserved(None);
+        progress
+    }
+
+    /// `index` counts from the front of the queue.
+    fn set_lacking_bytes(&mut self, index: usize, bytes: usize) {
+        if let Some(queued) = self.queue.step_at(self.queue.first_position() + index) {
+            queued.lacking_reply_bytes = bytes;
+        }
+    }
+
+    fn set_reserved(&mut self, room: Option<Charge>) {
+        if let Some(replies) = &mut self.requests.replies {
+            replies.set_reserved(room);
+        }
+    }
+
+    /// A read whose reply has no room runs again later. A write has taken effect, so its reply stays.
+    fn finish_fallback(&mut self, mut replies: Vec<Bytes>, mut room: ReplyRoom) {
+        let has_only_reads =
+            self.queue.first_steps().take(replies.len()).all(|queued| !queued.step.may_write());
+        let lacking = (0..replies.len()).find(|index| !room.admit(*index, replies[*index].len()));
+        if let Some(index) = lacking
+            && has_only_reads
+        {
+            self.set_lacking_bytes(index, replies[index].len());
+            replies.truncate(index);
+        }
+        if let Some((all, taken)) = self.reply_charge().zip(room.take_charge()) {
+            all.merge(taken);
+        }
+        self.queue.answer_first_steps(replies);
     }
 
     fn rewind(&mut self) {
@@ -217,11 +316,11 @@ impl CommandPipeline {
             let error = error.unwrap_or(ValueCallError::NoLeader);
             self.queue.answer_first_steps(vec![encode_error(error.into())]);
         } else if !steps.is_empty() {
-            self.phase = PipelinePhase::Fallback((self.run_fallback)(
-                self.server.clone(),
-                self.order,
-                steps,
-            ));
+            let replies = self.requests.replies.as_mut();
+            let mut room = replies.map_or_else(ReplyRoom::unlimited, |it| it.open_room(true));
+            let run = (self.run_fallback)(self.server.clone(), self.order, steps, room.may_wait());
+            let run = async move { (room.lend_to(run).await, room) };
+            self.phase = PipelinePhase::Fallback(run.boxed());
         }
     }
 }

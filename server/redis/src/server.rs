@@ -155,6 +155,11 @@ impl RespServer {
         (self.store.budget.bytes_max() / 2).min(2 * RESP_COMMAND_BYTES_MAX)
     }
 
+    /// The limit for one command or transaction. On a small node, its memory decides.
+    pub(crate) fn command_bytes_max(&self) -> usize {
+        self.store.budget.request_bytes_max().min(RESP_COMMAND_BYTES_MAX)
+    }
+
     /// Returns the reply to a `PUBLISH`.
     pub(crate) async fn answer_publish(&self, publication: &Notice) -> Bytes {
         let receivers: u64 = self.publish(std::slice::from_ref(publication)).await.iter().sum();

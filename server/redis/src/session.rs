@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     RespError, RespReply,
-    limits::{RESP_COMMAND_BYTES_MAX, RESP_DATABASES},
+    limits::RESP_DATABASES,
     plan::CommandPlan,
     replies::{encode_error, name_fields, parse_number, quote},
     results::RespResult,
@@ -80,19 +80,25 @@ pub(crate) struct QueuedCommands {
 }
 
 impl QueuedCommands {
+    /// A transaction that has turned out to be too large keeps no commands.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        if self.commands.is_empty() { 0 } else { self.bytes }
+    }
+
     pub(crate) fn push(
         &mut self,
         id: CommandId,
         action: CommandAction,
         words: &[Bytes],
+        bytes_max: usize,
     ) -> RespResult<()> {
         // A short command takes more memory as a step than as words.
         self.bytes += size_of::<RespStep>() + size_of_val(words);
         self.bytes += words.iter().map(Bytes::len).sum::<usize>();
-        if self.bytes > RESP_COMMAND_BYTES_MAX {
+        if self.bytes > bytes_max {
             self.commands = Vec::new();
-            let limit =
-                format!("ERR a transaction can take at most {RESP_COMMAND_BYTES_MAX} bytes");
+            self.ids = Vec::new();
+            let limit = format!("ERR a transaction can take at most {bytes_max} bytes");
             return Err(RespError::new(limit));
         }
         self.commands.push((action, words.to_vec()));

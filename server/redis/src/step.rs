@@ -3,6 +3,7 @@
 pub(crate) mod batch;
 pub(crate) mod call;
 pub(crate) mod encoding;
+pub(crate) mod reply_room;
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -1,20 +1,29 @@
-//! One budget of bytes for the clients of all ports (`docs/design/cluster.md#servers`).
+//! One budget of bytes for the clients of all ports (`docs/design/cluster.md#the-memory-of-clients`).
 //!
 //! ```text
 //!  ClientBudget ─▶ a ClientAccount for each connection ─▶ a Charge for each call or buffer
 //! ```
-//! Bytes that are not yet in memory come out of a [`BudgetShare`], and wait or are refused if it is
-//! full. Bytes that are already there only count towards the total. Two rules close connections:
-//! the largest go when the total is exceeded, and slow ones go when a share is full.
+//! A charge counts bytes that exist. Before more of them come, it needs room in a *share*:
 //!
-//! A slow client is closed only while others need its room. A fixed timeout would also end clients
-//! on slow links that harm no one.
+//! | module | job |
+//! |---|---|
+//! | `request_share`, `incoming` | room for requests, as their bytes arrive |
+//! | `charge`, `replies` | room for replies, in a [`BudgetShare`] |
+//! | `pace`, `transfer` | how fast each client moves |
+//! | `pressure` | closes the clients that stand still while others wait, and raises the alarm |
+//!
+//! If the total is exceeded nevertheless, the largest connections are closed.
 
 mod account;
 mod charge;
+mod incoming;
+mod pace;
+mod pressure;
 mod replies;
+mod request_share;
 #[cfg(test)]
 mod tests;
+mod transfer;
 
 use std::{
     collections::BTreeMap,
@@ -26,33 +35,45 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::{
+    net::TcpStream,
     sync::{Notify, Semaphore},
     time::sleep,
 };
 
+pub(crate) use self::request_share::RequestLane;
+use self::request_share::RequestShare;
 pub use self::{
-    account::{ClientAccount, ClientTransfer},
+    account::{ClientAccount, CutReason},
     charge::{BudgetFull, Charge},
+    incoming::IncomingRequest,
+    pace::TransferDirection,
+    pressure::{CLIENT_MEMORY_ALARM, MemoryPressure},
     replies::{build_reply, reserve_reply},
+    transfer::{ClientTransfer, DeliveryWatch},
 };
 use crate::limits::{
-    BUDGET_CLOSE_PAUSE, BUDGET_FREE_BYTES, BUDGET_SHARE_DIVISOR, BUDGET_TRANSFER_TIME_MAX,
+    BUDGET_CLOSE_PAUSE, BUDGET_FREE_BYTES, BUDGET_SHARE_DIVISOR, BUDGET_SMALL_BYTES,
     BUDGET_UNIT_BYTES,
 };
 
-/// A part of the budget. A call never waits for a share of which it holds bytes, and a forwarded
-/// call waits only for [`Self::Forwarded`]. So no calls wait for each other in a cycle.
+/// A part of the budget for bytes whose size is known. A forwarded call waits only for
+/// [`Self::Forwarded`], so two full nodes never wait for each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BudgetShare {
     /// Short requests and replies try this share first, so that they pass the long ones.
     Small,
-    Requests,
     Replies,
     /// The replies to calls that other nodes have forwarded.
     Forwarded,
 }
 
-const SHARE_COUNT: usize = 4;
+/// The number of [`BudgetShare`]s.
+const SHARE_COUNT: usize = 3;
+/// The position of the [`RequestShare`] in a [`PerShare`].
+const REQUEST_SHARE: usize = SHARE_COUNT;
+
+/// A value for each [`BudgetShare`], and one for the [`RequestShare`].
+type PerShare<T> = [T; SHARE_COUNT + 1];
 
 /// The room of each [`BudgetShare`], in units of [`BUDGET_UNIT_BYTES`].
 type ShareSemaphores = [Semaphore; SHARE_COUNT];
@@ -61,34 +82,42 @@ fn new_semaphores(units: u32) -> ShareSemaphores {
     std::array::from_fn(|_| Semaphore::new(units as usize))
 }
 
+/// Returns the bytes that were written to a socket and have not reached its peer. `None` if the
+/// system does not tell them.
+pub type CountUndelivered = fn(&TcpStream) -> Option<u64>;
+
 #[derive(Debug)]
 pub struct ClientBudget {
     bytes_max: usize,
     bytes: AtomicUsize,
     shares: ShareSemaphores,
+    requests: RequestShare,
     /// The number of units that one connection may take of each share.
     client_units_max: u32,
     /// The accounts that have a connection to close. The lock is not held while one is dropped.
     accounts: Mutex<BTreeMap<u64, Weak<ClientAccount>>>,
     next_account_id: AtomicU64,
     total_exceeded: Notify,
-    share_full: Notify,
+    pressure: MemoryPressure,
+    count_undelivered: CountUndelivered,
 }
 
 impl ClientBudget {
     #[must_use]
-    pub fn new(bytes_max: usize) -> Arc<Self> {
+    pub fn new(bytes_max: usize, count_undelivered: CountUndelivered) -> Arc<Self> {
         let share_units = bytes_max / BUDGET_SHARE_DIVISOR / BUDGET_UNIT_BYTES;
         let share_units = u32::try_from(share_units).unwrap_or(u32::MAX).max(2);
         Arc::new(Self {
             bytes_max,
             bytes: AtomicUsize::new(0),
             shares: new_semaphores(share_units),
+            requests: RequestShare::new(bytes_max / BUDGET_SHARE_DIVISOR),
             client_units_max: share_units / 2,
             accounts: Mutex::default(),
             next_account_id: AtomicU64::new(0),
             total_exceeded: Notify::new(),
-            share_full: Notify::new(),
+            pressure: MemoryPressure::default(),
+            count_undelivered,
         })
     }
 
@@ -103,15 +132,50 @@ impl ClientBudget {
         self.bytes.load(Relaxed)
     }
 
-    /// True if `bytes` more stay within the total.
+    #[must_use]
+    pub fn pressure(&self) -> &MemoryPressure {
+        &self.pressure
+    }
+
+    /// A larger request can never fit.
+    #[must_use]
+    pub fn request_bytes_max(&self) -> usize {
+        self.bytes_max / 4 * 3
+    }
+
+    /// Requests that wait outside of any share are taken until the total has reached this size. The
+    /// rest is left to the shares, so that no connection is closed for a backlog.
+    #[must_use]
+    pub fn backlog_bytes_max(&self) -> usize {
+        self.bytes_max / 2
+    }
+
+    #[must_use]
+    pub fn has_backlog_room(&self) -> bool {
+        self.bytes() < self.backlog_bytes_max()
+    }
+
+    /// True if `bytes` more leave room for one share. For a reply that grows outside of the shares.
     #[must_use]
     pub fn has_room_for(&self, bytes: usize) -> bool {
-        self.bytes().saturating_add(bytes) <= self.bytes_max
+        self.bytes().saturating_add(bytes) <= self.bytes_max - self.bytes_max / BUDGET_SHARE_DIVISOR
+    }
+
+    /// True if connections should keep their buffers as small as they can.
+    #[must_use]
+    pub fn is_short(&self) -> bool {
+        self.bytes() > self.bytes_max / 3 * 2
+    }
+
+    /// The size of a buffer that a connection may fill now, without room in a share.
+    #[must_use]
+    pub fn free_buffer_bytes(&self) -> usize {
+        if self.is_short() { BUDGET_FREE_BYTES } else { BUDGET_SMALL_BYTES }
     }
 
     /// Closes the connections that take memory from all others. Does not return.
     pub async fn enforce(self: Arc<Self>) {
-        tokio::join!(self.keep_total(), self.keep_shares_moving());
+        tokio::join!(self.keep_total(), self.pressure.watch(|| self.list_accounts()));
     }
 
     async fn keep_total(&self) {
@@ -137,35 +201,8 @@ impl ClientBudget {
             if bytes < BUDGET_FREE_BYTES {
                 return;
             }
-            account.close("the buffers of all clients are at their limit, and it has the largest");
+            account.close(CutReason::Largest);
             excess = excess.saturating_sub(bytes);
-        }
-    }
-
-    async fn keep_shares_moving(&self) {
-        loop {
-            // A call that waits has taken all that was left of its share.
-            let has_waiters = self.shares.iter().any(|share| share.available_permits() == 0);
-            if !has_waiters {
-                self.share_full.notified().await;
-            }
-            self.close_slow_clients().await;
-        }
-    }
-
-    /// Closes each connection that takes too long for a request or reply that is in transit now.
-    async fn close_slow_clients(&self) {
-        let mut watched = Vec::new();
-        for account in self.list_accounts() {
-            watched.push((Arc::downgrade(&account), account.watch_transfers()));
-        }
-        sleep(BUDGET_TRANSFER_TIME_MAX).await;
-        for (account, transfers) in watched {
-            if transfers.strong_count() > 0
-                && let Some(account) = account.upgrade()
-            {
-                account.close("it reads or writes too slowly, while others wait for its memory");
-            }
         }
     }
 

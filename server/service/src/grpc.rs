@@ -12,8 +12,10 @@ mod connection_servers;
 mod decoded_size;
 mod dispatch;
 mod incoming;
+mod message_assembly;
 mod outage;
 mod rpc;
+mod silence;
 
 use std::{sync::Arc, time::Duration};
 
@@ -51,6 +53,8 @@ pub use self::{
     rpc::{BudgetRule, Interceptor, OutgoingResponses, PendingCall, Permission, Rpc},
 };
 
+const UNUSED_PING_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
+
 /// The settings of a server.
 #[derive(Clone, Copy, Debug)]
 pub struct GrpcOptions<'a> {
@@ -71,6 +75,7 @@ pub struct GrpcServer {
     accepted: AcceptedCallers,
     dispatcher: Dispatcher,
     budget: Option<Arc<ClientBudget>>,
+    ping_interval: Duration,
     health: HealthReporter,
     health_names: Vec<&'static str>,
     readiness: Readiness,
@@ -111,6 +116,7 @@ impl GrpcServer {
             accepted,
             dispatcher,
             budget: None,
+            ping_interval: options.ping_interval,
             health,
             health_names,
             readiness,
@@ -123,7 +129,9 @@ impl GrpcServer {
     /// Charges the calls of other processes to `budget`, as the [`BudgetRule`] of each rpc says.
     #[must_use]
     pub fn with_budget(self, budget: &Arc<ClientBudget>) -> Self {
-        Self { budget: Some(budget.clone()), ..self }
+        // A `SilenceWatch` takes the place of this timeout.
+        let server = self.server.http2_keepalive_timeout(Some(UNUSED_PING_TIMEOUT));
+        Self { server, budget: Some(budget.clone()), ..self }
     }
 
     /// Lets code in this process call the server, with every role.
@@ -163,6 +171,7 @@ impl GrpcServer {
             server: self.server,
             dispatcher: self.dispatcher,
             budget: self.budget,
+            ping_interval: self.ping_interval,
             readiness: self.readiness.clone(),
             shutdown: shutdown.clone(),
         };

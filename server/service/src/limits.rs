@@ -63,11 +63,22 @@ pub(crate) const BUDGET_SHARE_DIVISOR: usize = 5;
 /// Shares are counted in units of this size.
 pub(crate) const BUDGET_UNIT_BYTES: usize = 1 << 10;
 /// A connection can always have this many bytes, and is never closed for them.
-pub(crate) const BUDGET_FREE_BYTES: usize = 16 << 10;
+pub const BUDGET_FREE_BYTES: usize = 16 << 10;
 /// Requests and replies up to this size have a share of their own.
 pub(crate) const BUDGET_SMALL_BYTES: usize = 64 << 10;
-/// While a share is full, a client gets once to twice this time to send a request or read a reply.
-pub(crate) const BUDGET_TRANSFER_TIME_MAX: Duration = Duration::from_secs(2);
+/// A request is fast until the node has waited this long for its bytes.
+pub(crate) const BUDGET_FAST_REQUEST_TIME: Duration = Duration::from_millis(500);
+/// Some room is kept for fast requests up to this size.
+pub(crate) const BUDGET_SHORT_REQUEST_BYTES: usize = 256 << 10;
+/// While others wait for its share, a client has to move this many bytes in [`BUDGET_PACE_TIME`].
+pub(crate) const BUDGET_PACE_BYTES_MIN: u64 = 5_000;
+pub(crate) const BUDGET_PACE_TIME: Duration = Duration::from_secs(5);
+/// How often that is checked.
+pub(crate) const BUDGET_WATCH_INTERVAL: Duration = Duration::from_millis(250);
+/// The alarm begins when calls have lacked room for this long.
+pub(crate) const BUDGET_ALARM_DELAY: Duration = Duration::from_secs(10);
+/// The alarm lasts this long after its last cause.
+pub(crate) const BUDGET_ALARM_TIME: Duration = Duration::from_secs(60);
 /// How long closed connections get to free their buffers, before further ones are closed.
 pub(crate) const BUDGET_CLOSE_PAUSE: Duration = Duration::from_millis(10);
 /// The retry delay that a server suggests when a call finds no room.

@@ -12,6 +12,7 @@ use switchboard_admin::{
 use switchboard_node::{NodeValues, Replicas};
 use switchboard_process::{
     Readiness,
+    budget::{ClientBudget, CutReason},
     metrics::{report_at_scrapes, report_health},
 };
 use switchboard_raft::Group;
@@ -44,6 +45,14 @@ const COUNTERS: &[(&str, &str)] = &[
     (
         "switchboard_store_resp_refusals_total",
         "Refused commands of Redis clients, by name and cause.",
+    ),
+    (
+        "switchboard_store_client_refused_calls_total",
+        "Calls that were refused, because the memory of clients was in use.",
+    ),
+    (
+        "switchboard_store_client_connections_cut_total",
+        "Connections of clients that were closed during a request or a reply, by reason.",
     ),
     ("switchboard_store_rpc_errors_total", "Calls that failed as a whole."),
     ("switchboard_store_http_api_errors_total", "Failed requests of back ends, by reason."),
@@ -81,6 +90,7 @@ pub(crate) async fn report_metrics(admin: Arc<Admin>, readiness: Readiness) {
     let state = report_at_scrapes(move || {
         report_state(&admin.replicas);
         report_traffic(&admin.values);
+        report_client_memory(admin.values.client_budget());
     });
     join(state, report_health("store", readiness, alarm_names)).await;
 }
@@ -119,6 +129,10 @@ const GAUGES: &[(&str, &str)] = &[
         "switchboard_store_value_latency_seconds",
         "Percentiles of the time to answer a read or a write of values, over the last minute.",
     ),
+    ("switchboard_store_client_memory_bytes", "Memory of the requests and replies of clients."),
+    ("switchboard_store_client_memory_limit_bytes", "The limit for the memory of clients."),
+    ("switchboard_store_client_waiting_calls", "Calls that wait for the memory of clients."),
+    ("switchboard_store_waiting_file_reads", "Reads of clients that wait for a thread."),
     ("switchboard_store_processes", "Live gateway and chat processes."),
     (
         "switchboard_store_leader",
@@ -185,9 +199,23 @@ fn report_disk(replicas: &Replicas) {
     describe_counter!("switchboard_store_syncs_total", "Syncs of the log that have ended.");
     // The exporter's counters are whole numbers, so this sum is a gauge.
     describe_gauge!("switchboard_store_sync_seconds", "Time that all syncs of the log have taken.");
+    let waiting_reads = replicas.raft().log().read_pool().count_waiting();
+    gauge!("switchboard_store_waiting_file_reads").set(waiting_reads as f64);
     let progress = replicas.raft().log().write_progress();
     counter!("switchboard_store_syncs_total").absolute(progress.syncs);
     gauge!("switchboard_store_sync_seconds").set(progress.sync_time.as_secs_f64());
+}
+
+fn report_client_memory(budget: &ClientBudget) {
+    let pressure = budget.pressure();
+    gauge!("switchboard_store_client_memory_bytes").set(budget.bytes() as f64);
+    gauge!("switchboard_store_client_memory_limit_bytes").set(budget.bytes_max() as f64);
+    gauge!("switchboard_store_client_waiting_calls").set(pressure.waiting_calls() as f64);
+    counter!("switchboard_store_client_refused_calls_total").absolute(pressure.refused_calls());
+    for reason in CutReason::ALL {
+        counter!("switchboard_store_client_connections_cut_total", "reason" => reason.label())
+            .absolute(pressure.cuts(reason));
+    }
 }
 
 fn report_traffic(values: &NodeValues) {

@@ -12119,6 +12119,9 @@ pub struct RunStepsRequest {
     /// The leader may send the publications of the steps. Otherwise they stay in the replies.
     #[prost(bool, tag = "8")]
     pub leader_publishes: bool,
+    /// The room that the caller has for the replies. Replies of a few bytes may exceed it.
+    #[prost(uint32, optional, tag = "9")]
+    pub reply_bytes_max: ::core::option::Option<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RunStepsResponse {
@@ -12132,6 +12135,9 @@ pub struct RunStepsResponse {
     pub hits: u32,
     #[prost(uint32, tag = "4")]
     pub misses: u32,
+    /// With UNFIT: the size of the next reply, if that has only exceeded `reply_bytes_max`.
+    #[prost(uint32, tag = "5")]
+    pub lacking_reply_bytes: u32,
 }
 /// Nested message and enum types in `RunStepsResponse`.
 pub mod run_steps_response {

@@ -82,7 +82,17 @@ pub(crate) struct MemoryWatch {
 fn new_client_budget(machine_bytes: Option<u64>) -> Arc<ClientBudget> {
     let share = machine_bytes.map(|bytes| bytes / limits::CLIENT_MEMORY_DIVISOR);
     let bytes = share.unwrap_or(limits::CLIENT_BYTES_DEFAULT);
-    ClientBudget::new(usize::try_from(bytes).unwrap_or(usize::MAX))
+    ClientBudget::new(usize::try_from(bytes).unwrap_or(usize::MAX), count_undelivered)
+}
+
+#[cfg(target_os = "linux")]
+fn count_undelivered(socket: &tokio::net::TcpStream) -> Option<u64> {
+    switchboard_engine::os::count_queued_socket_bytes(socket).ok()
+}
+
+#[cfg(not(target_os = "linux"))]
+fn count_undelivered(_: &tokio::net::TcpStream) -> Option<u64> {
+    None
 }
 
 impl MemoryWatch {

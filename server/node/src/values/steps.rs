@@ -81,6 +81,8 @@ pub struct StepCounts {
     /// The steps that several shards would run key by key, and those that they would refuse.
     pub would_divide: u32,
     pub would_refuse: u32,
+    /// The size of the reply for whose lack of room the steps have stopped, or 0.
+    pub lacking_reply_bytes: u32,
 }
 
 pub trait ClientSteps: StepBatch {
@@ -91,8 +93,11 @@ pub trait ClientSteps: StepBatch {
     fn may_write(&self, index: usize) -> bool;
     /// Lets the executor send the publications of the steps.
     fn publish_through(&self, news: &Arc<ClientNews>);
-    /// Lets large reads take room for their replies. One without room goes back to its client's node.
-    fn charge_replies_to(&self, account: &Arc<ClientAccount>);
+    /// Before the steps go to another node. Returns the room that their replies have here.
+    fn reserve_replies(&self) -> Option<u32>;
+    /// For the steps of another node, which has `bytes_max` of room. Large reads also take room of
+    /// `account`. A step without room goes back to its client's node.
+    fn limit_replies(&self, account: &Arc<ClientAccount>, bytes_max: Option<u32>);
     /// If the executor has sent some, waits until they have arrived, and adds their receivers.
     fn add_receivers<'a>(&'a self, answer: &'a mut StepAnswer) -> Option<BoxFuture<'a, ()>>;
 }
@@ -158,7 +163,7 @@ impl StepRouter {
         };
         let shard = self.shard_of(routing_key);
         if let Some(node) = self.leaders.remote_shard_leader(shard, group.as_deref()) {
-            let answer = self.forward_steps(node, routing_key, steps.encode(), tickets);
+            let answer = self.forward_steps(node, routing_key, &*steps, tickets);
             return Box::pin(answer.map(count));
         }
         let Some(group) = group else {
@@ -254,7 +259,7 @@ impl StepRouter {
         &self,
         node: NodeId,
         routing_key: &[u8],
-        steps: Bytes,
+        steps: &dyn ClientSteps,
         tickets: StepTickets,
     ) -> impl Future<Output = Option<(StepAnswer, StepCounts)>> + use<> {
         let request = v1::RunStepsRequest {
@@ -265,7 +270,8 @@ impl StepRouter {
             answered_below: tickets.answered_below,
             is_repeat: tickets.is_repeat,
             leader_publishes: true,
-            steps,
+            steps: steps.encode(),
+            reply_bytes_max: steps.reserve_replies(),
         };
         self.peers.forward_call(node, Call::RunSteps(request)).map(decode_answer)
     }
@@ -287,7 +293,7 @@ impl StepRouter {
         let decoder = if placement.has_executors { self.decoder.get() } else { None };
         let steps = decoder.and_then(|decode| decode(request.steps, placement));
         let steps = steps.ok_or_else(errors::unknown_peer_call)?;
-        steps.charge_replies_to(&self.forwarded_steps);
+        steps.limit_replies(&self.forwarded_steps, request.reply_bytes_max);
         if request.leader_publishes {
             steps.publish_through(&self.client_news);
         }
@@ -301,7 +307,7 @@ impl StepRouter {
             is_repeat: request.is_repeat,
             is_only_attempt: false,
         };
-        let (answer, StepCounts { hits, misses, .. }) =
+        let (answer, StepCounts { hits, misses, lacking_reply_bytes, .. }) =
             self.run_steps(&group, steps, tickets).await;
         let stop = match answer.stop {
             None => Stop::NoStop,
@@ -310,7 +316,8 @@ impl StepRouter {
             Some(StepStop::Unavailable) => Stop::Unavailable,
             Some(StepStop::OutcomeUnknown) => Stop::OutcomeUnknown,
         };
-        Ok(v1::RunStepsResponse { replies: answer.replies, stop: stop.into(), hits, misses })
+        let replies = answer.replies;
+        Ok(v1::RunStepsResponse { replies, stop: stop.into(), hits, misses, lacking_reply_bytes })
     }
 }
 
@@ -350,8 +357,8 @@ fn decode_answer(answer: Result<Answer, Status>) -> Option<(StepAnswer, StepCoun
         Stop::Unavailable => Some(StepStop::Unavailable),
         Stop::OutcomeUnknown => Some(StepStop::OutcomeUnknown),
     };
-    let v1::RunStepsResponse { replies, hits, misses, .. } = response;
-    let counts = StepCounts { hits, misses, ..StepCounts::default() };
+    let v1::RunStepsResponse { replies, hits, misses, lacking_reply_bytes, .. } = response;
+    let counts = StepCounts { hits, misses, lacking_reply_bytes, ..StepCounts::default() };
     Some((StepAnswer { replies, stop, commit_time: None }, counts))
 }
 

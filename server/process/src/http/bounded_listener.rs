@@ -1,18 +1,14 @@
 //! A listener that limits its connections and closes idle ones: after a timeout, to make room, and
 //! when an outage begins.
-//!
-//! The listener of axum has no limit and never closes a connection that sends no request.
 
 use std::{
     future::Future as _,
     io,
-    net::SocketAddr,
     pin::Pin,
     sync::Weak,
     task::{Context, Poll},
 };
 
-use axum::{extract::connect_info::Connected, serve::IncomingStream};
 use futures::{FutureExt as _, future::BoxFuture};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -22,6 +18,7 @@ use tokio::{
 use super::connection::{HttpConnection, SharedConnection};
 use crate::{
     Readiness,
+    budget::DeliveryWatch,
     connections::LimitedListener,
     limits::{HTTP_IDLE_AT_LIMIT_MIN, HTTP_IDLE_AT_OUTAGE_MAX, HTTP_IDLE_MAX},
 };
@@ -59,13 +56,8 @@ impl BoundedListener {
         }
         self.admitted.push(connection.downgrade());
     }
-}
 
-impl axum::serve::Listener for BoundedListener {
-    type Io = IdleTimeoutStream;
-    type Addr = SocketAddr;
-
-    async fn accept(&mut self) -> (IdleTimeoutStream, SocketAddr) {
+    pub(super) async fn accept(&mut self) -> IdleTimeoutStream {
         let (socket, peer) = self.listener.accept_uncounted().await;
         if self.listener.limit().is_full() {
             self.close_longest_idle();
@@ -83,17 +75,8 @@ impl axum::serve::Listener for BoundedListener {
         let is_in_service = readiness.explain_outage().is_none();
         let outage = async move { drop(readiness.wait_for_outage().await) };
         let outage = is_in_service.then(|| outage.boxed());
-        (IdleTimeoutStream { connection, timeout, outage, dismissal }, peer)
-    }
-
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.listener.local_addr()
-    }
-}
-
-impl Connected<IncomingStream<'_, BoundedListener>> for HttpConnection {
-    fn connect_info(stream: IncomingStream<'_, BoundedListener>) -> Self {
-        stream.io().connection.clone()
+        let delivery = DeliveryWatch::default();
+        IdleTimeoutStream { connection, timeout, outage, dismissal, delivery }
     }
 }
 
@@ -105,9 +88,32 @@ pub(super) struct IdleTimeoutStream {
     outage: Option<BoxFuture<'static, ()>>,
     /// Resolves when a connection to a full port has had its time.
     dismissal: Option<BoxFuture<'static, ()>>,
+    delivery: DeliveryWatch,
 }
 
 impl IdleTimeoutStream {
+    pub(super) fn connection(&self) -> &HttpConnection {
+        &self.connection
+    }
+
+    fn check_write(
+        &mut self,
+        context: &mut Context<'_>,
+        result: Poll<io::Result<usize>>,
+    ) -> Poll<io::Result<usize>> {
+        self.connection.set_write_blocked(result.is_pending());
+        match (self.connection.opened_account(), &result) {
+            (Some(account), Poll::Ready(Ok(bytes))) => self.delivery.note_written(account, *bytes),
+            (Some(account), Poll::Pending) => {
+                if self.delivery.poll_delivery(context, account, || self.connection.lock_socket()) {
+                    self.timeout.as_mut().reset(Instant::now() + HTTP_IDLE_MAX);
+                }
+            }
+            _ => {}
+        }
+        self.check_timeout(context, result)
+    }
+
     /// Restarts the timeout if `result` is ready. Fails if the timeout has passed.
     fn check_timeout<T>(
         &mut self,
@@ -154,8 +160,7 @@ impl AsyncWrite for IdleTimeoutStream {
     ) -> Poll<io::Result<usize>> {
         let result =
             self.connection.poll_socket(context, |it, context| it.poll_write(context, bytes));
-        self.connection.set_write_blocked(result.is_pending());
-        self.check_timeout(context, result)
+        self.check_write(context, result)
     }
 
     fn poll_write_vectored(
@@ -166,8 +171,7 @@ impl AsyncWrite for IdleTimeoutStream {
         let result = self
             .connection
             .poll_socket(context, |it, context| it.poll_write_vectored(context, slices));
-        self.connection.set_write_blocked(result.is_pending());
-        self.check_timeout(context, result)
+        self.check_write(context, result)
     }
 
     /// Otherwise the server copies each body into a buffer, which the connection then keeps.

@@ -4,17 +4,19 @@ use std::{
     io,
     net::SocketAddr,
     pin::Pin,
-    sync::{Arc, Weak},
-    task::{Context, Poll, Waker},
+    sync::{Arc, OnceLock, Weak},
+    task::{Context, Poll},
 };
 
 use axum::{extract::ConnectInfo, http::request::Parts};
-use parking_lot::Mutex;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use switchboard_service::{
     CertificateRole,
+    budget::{ClientAccount, ClientBudget},
     connections::{Admission, SpareSlot},
 };
 use tokio::{net::TcpStream, time::Instant};
+use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 /// The connection on which a request has come.
@@ -28,14 +30,15 @@ pub(super) struct SharedConnection {
     spare_slot: Option<Arc<SpareSlot>>,
     /// The lock is held for one read or write.
     state: Mutex<SocketState>,
+    /// Ends the task that serves the connection.
+    closed: CancellationToken,
+    account: OnceLock<Arc<ClientAccount>>,
 }
 
 #[derive(Debug)]
 struct SocketState {
     /// `None` once the connection is closed or detached.
     socket: Option<(TcpStream, Admission)>,
-    /// The task that waits for the socket.
-    waker: Waker,
     active_at: Instant,
     has_request: bool,
     is_write_blocked: bool,
@@ -68,12 +71,17 @@ impl HttpConnection {
         let spare_slot = admission.spare_slot().cloned();
         let state = SocketState {
             socket: Some((socket, admission)),
-            waker: Waker::noop().clone(),
             active_at: Instant::now(),
             has_request: false,
             is_write_blocked: false,
         };
-        Self(Arc::new(SharedConnection { peer, spare_slot, state: Mutex::new(state) }))
+        Self(Arc::new(SharedConnection {
+            peer,
+            spare_slot,
+            state: Mutex::new(state),
+            closed: CancellationToken::new(),
+            account: OnceLock::new(),
+        }))
     }
 
     /// `None` for a request that has not come through [`serve`](super::serve).
@@ -115,9 +123,28 @@ impl HttpConnection {
         self.0.peer
     }
 
-    /// Closes the socket, also in the middle of a request or a response.
-    pub fn close(&self) {
-        self.0.state.lock().close();
+    /// The account of this connection in `budget`, which may close it at any time.
+    #[must_use]
+    pub fn account(&self, budget: &Arc<ClientBudget>) -> &Arc<ClientAccount> {
+        self.0.account.get_or_init(|| {
+            let closed = self.0.closed.clone();
+            let name = format!("HTTP client {}", self.0.peer);
+            ClientAccount::open(budget, name, move || closed.cancel())
+        })
+    }
+
+    /// `None` until a request has needed the account.
+    pub(super) fn opened_account(&self) -> Option<&Arc<ClientAccount>> {
+        self.0.account.get()
+    }
+
+    pub(super) fn closed(&self) -> &CancellationToken {
+        &self.0.closed
+    }
+
+    pub(super) fn lock_socket(&self) -> Option<MappedMutexGuard<'_, TcpStream>> {
+        let state = self.0.state.lock();
+        MutexGuard::try_map(state, |state| state.socket.as_mut().map(|(socket, _)| socket)).ok()
     }
 
     pub(super) fn downgrade(&self) -> Weak<SharedConnection> {
@@ -150,20 +177,14 @@ impl HttpConnection {
         let mut state = self.0.state.lock();
         let (socket, _) = state.socket.as_mut().ok_or(io::ErrorKind::ConnectionAborted)?;
         let result = poll_io(Pin::new(socket), context);
-        match result {
-            Poll::Ready(_) => state.active_at = Instant::now(),
-            Poll::Pending => state.waker.clone_from(context.waker()),
+        if result.is_ready() {
+            state.active_at = Instant::now();
         }
         result
     }
 }
 
 impl SocketState {
-    fn close(&mut self) {
-        self.socket = None;
-        self.waker.wake_by_ref();
-    }
-
     fn idle_since(&self) -> Option<Instant> {
         let is_idle = self.socket.is_some() && !self.has_request && !self.is_write_blocked;
         is_idle.then_some(self.active_at)
@@ -180,7 +201,8 @@ impl SharedConnection {
     pub(super) fn close_if_idle(&self, idle_since: Instant) {
         let mut state = self.state.lock();
         if state.idle_since() == Some(idle_since) {
-            state.close();
+            state.socket = None;
+            self.closed.cancel();
         }
     }
 }

@@ -5,6 +5,7 @@ use std::{collections::VecDeque, sync::Arc};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use switchboard_node::{KeyPlacement, TicketRange, ValueCallError};
+use switchboard_process::limits::BUDGET_FREE_BYTES;
 use switchboard_raft::limits::STEP_BYTES_MAX;
 use tokio::time::Instant;
 
@@ -35,6 +36,8 @@ pub(super) struct QueuedStep {
     pub(super) is_repeat: bool,
     /// True if the leader has said that it cannot run the step.
     pub(super) is_unfit: bool,
+    /// The size of its reply, if the last attempt has had no room for it. Otherwise 0.
+    pub(super) lacking_reply_bytes: usize,
 }
 
 impl QueuedStep {
@@ -53,11 +56,41 @@ impl QueuedStep {
     }
 }
 
+/// The estimated memory of a command in the queue, without its words.
+const ENTRY_BYTES: usize = size_of::<(EntrySize, QueueEntry)>() + size_of::<RespStep>();
+
+#[derive(Clone, Copy, Default)]
+pub(crate) struct EntrySize {
+    pub(crate) bytes: usize,
+    /// The part that belongs to large commands, which have taken room as they arrived.
+    pub(crate) large_command_bytes: usize,
+    /// The part that belongs to the replies to steps.
+    pub(crate) reply_bytes: usize,
+}
+
+impl EntrySize {
+    fn of_command(bytes: usize) -> Self {
+        let large_command_bytes = if bytes > BUDGET_FREE_BYTES { bytes } else { 0 };
+        Self { bytes: ENTRY_BYTES + bytes, large_command_bytes, reply_bytes: 0 }
+    }
+
+    fn of_reply(bytes: usize) -> Self {
+        Self { bytes: ENTRY_BYTES + bytes, large_command_bytes: 0, reply_bytes: bytes }
+    }
+
+    fn replace_part(&mut self, old: Self, new: Self) {
+        self.bytes = self.bytes - old.bytes + new.bytes;
+        self.large_command_bytes =
+            self.large_command_bytes - old.large_command_bytes + new.large_command_bytes;
+        self.reply_bytes = self.reply_bytes - old.reply_bytes + new.reply_bytes;
+    }
+}
+
 #[derive(Default)]
 pub(super) struct CommandQueue {
-    /// Each with the size that it had when it was added, plus that of a step's reply.
-    entries: VecDeque<(usize, QueueEntry)>,
-    bytes: usize,
+    entries: VecDeque<(EntrySize, QueueEntry)>,
+    /// The sum of all entries.
+    size: EntrySize,
     first_position: usize,
     /// The steps before this position are sent.
     next_position: usize,
@@ -74,12 +107,13 @@ impl CommandQueue {
 
     pub(super) fn has_room(&self) -> bool {
         self.entries.len() < RESP_QUEUE_ENTRIES_MAX
-            && self.bytes < RESP_QUEUE_BYTES_MAX
+            && self.size.bytes < RESP_QUEUE_BYTES_MAX
             && self.last_task < Some(self.first_position)
     }
 
-    pub(super) fn push(&mut self, size: usize, entry: QueueEntry) {
-        self.bytes += size;
+    pub(super) fn push(&mut self, bytes: usize, entry: QueueEntry) {
+        let size = EntrySize::of_command(bytes);
+        self.size.replace_part(EntrySize::default(), size);
         self.entries.push_back((size, entry));
     }
 
@@ -93,6 +127,7 @@ impl CommandQueue {
             first_sent_at: None,
             is_repeat: false,
             is_unfit: false,
+            lacking_reply_bytes: 0,
         };
         self.push(size, QueueEntry::Step(queued));
     }
@@ -108,7 +143,8 @@ impl CommandQueue {
     }
 
     pub(super) fn pop_front(&mut self) {
-        self.bytes -= self.entries.pop_front().map_or(0, |(size, _)| size);
+        let size = self.entries.pop_front().map(|(size, _)| size);
+        self.size.replace_part(size.unwrap_or_default(), EntrySize::default());
         self.first_position += 1;
         self.next_position = self.next_position.max(self.first_position);
         if self.entries.is_empty() {
@@ -145,8 +181,16 @@ impl CommandQueue {
         (!must_wait).then_some((position, queued))
     }
 
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes
+    pub(super) fn size(&self) -> EntrySize {
+        self.size
+    }
+
+    pub(super) fn first_position(&self) -> usize {
+        self.first_position
+    }
+
+    pub(super) fn shrink(&mut self) {
+        self.entries.shrink_to_fit();
     }
 
     pub(super) fn count_unsent(&self) -> usize {
@@ -175,8 +219,8 @@ impl CommandQueue {
         if let Some(index) = position.checked_sub(self.first_position)
             && let Some((size, entry)) = self.entries.get_mut(index)
         {
-            *size += reply.len();
-            self.bytes += reply.len();
+            let command_size = std::mem::replace(size, EntrySize::of_reply(reply.len()));
+            self.size.replace_part(command_size, *size);
             *entry = match entry {
                 QueueEntry::Step(queued) if Notice::is_next(&reply) => {
                     QueueEntry::Notices(queued.step.clone(), reply)
@@ -226,8 +270,8 @@ mod tests {
         let empty = Transaction { calls: Vec::new(), watched: Vec::new(), is_resp3: false };
         queue.push_step(RespStep::Transaction(empty));
         queue.answer(0, Bytes::from_static(b"*0\r\n"));
-        assert_eq!(queue.bytes(), 4);
+        assert_eq!(queue.size().reply_bytes, 4);
         queue.pop_front();
-        assert_eq!(queue.bytes(), 0);
+        assert_eq!(queue.size().bytes, 0);
     }
 }

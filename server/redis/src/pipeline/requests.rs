@@ -7,17 +7,21 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use futures::FutureExt as _;
 use switchboard_engine::limits::SHARDS_MAX;
 use switchboard_node::{KeyPlacement, NodeValues, PendingSteps};
 use switchboard_raft::executor::{StepStop, StepTickets};
 use tokio::time::Instant;
 
-use super::queue::{CommandQueue, QueuedStep};
+use super::{
+    queue::{CommandQueue, QueuedStep},
+    reply_account::ReplyAccount,
+};
 use crate::{
     limits::{HOLD_MAX, RESP_QUEUE_ENTRIES_KEPT, RESP_REQUEST_BYTES_MAX},
     server::{RespServer, StepOrder},
-    step::{RespStep, batch::RespBatch},
+    step::{RespStep, batch::RespBatch, reply_room::ReplyRoom},
 };
 
 /// A connection sends nothing while this many of its requests wait for their answers.
@@ -61,6 +65,7 @@ struct SentRequest {
     shard: u32,
     positions: Vec<usize>,
     last_ticket: u64,
+    batch: Arc<RespBatch>,
     answer: PendingSteps,
 }
 
@@ -72,9 +77,15 @@ pub(super) struct SentRequests {
     /// True if the next step waits only because the requests in flight are for another shard.
     waits_for_other_shard: bool,
     forecast: SplitForecast,
+    /// `None` if the replies take no room.
+    pub(super) replies: Option<ReplyAccount>,
 }
 
 impl SentRequests {
+    pub(super) fn new(replies: Option<ReplyAccount>) -> Self {
+        Self { replies, ..Self::default() }
+    }
+
     pub(super) fn waits_for_other_shard(&self) -> bool {
         self.waits_for_other_shard && !self.is_empty()
     }
@@ -171,10 +182,15 @@ impl SentRequests {
         let previous = self.in_flight.iter().rfind(|request| request.shard == shard);
         let after = previous.map_or(0, |request| request.last_ticket);
         let tickets = StepTickets { after, is_repeat, ..values.tickets().describe(first) };
-        let batch = Arc::new(RespBatch::new(steps, self.placement));
-        let answer = values.send_steps(batch, tickets, self.placement.routing);
+        let has_first_step = positions.first() == Some(&queue.first_position());
+        let (room, expected_bytes) = match &mut self.replies {
+            Some(replies) => (replies.open_room(has_first_step), replies.expected_bytes()),
+            None => (ReplyRoom::unlimited(), 0),
+        };
+        let batch = Arc::new(RespBatch::new(steps, self.placement, room, expected_bytes));
+        let answer = values.send_steps(batch.clone(), tickets, self.placement.routing);
         let last_ticket = first + positions.len() as u64 - 1;
-        self.in_flight.push_back(SentRequest { shard, positions, last_ticket, answer });
+        self.in_flight.push_back(SentRequest { shard, positions, last_ticket, batch, answer });
     }
 
     /// Takes the answer to the oldest request. Returns why some of its steps have no reply.
@@ -186,19 +202,37 @@ impl SentRequests {
     ) -> Poll<Option<StepStop>> {
         let Some(oldest) = self.in_flight.front_mut() else { return Poll::Ready(None) };
         let answer = ready!(oldest.answer.poll_unpin(context));
-        let shard = oldest.shard;
-        let mut positions = std::mem::take(&mut oldest.positions).into_iter();
-        self.in_flight.pop_front();
+        let Some(SentRequest { shard, positions, batch, .. }) = self.in_flight.pop_front() else {
+            return Poll::Ready(None);
+        };
+        let mut positions = positions.into_iter();
         let Some((answer, counts)) = answer else {
             positions.for_each(|position| note_missing_executor(queue, position));
             return Poll::Ready(Some(StepStop::Unfit));
         };
         server.totals.count_reads(counts.hits, counts.misses);
+        let is_unfit = answer.stop == Some(StepStop::Unfit);
+        let lacking_bytes = if is_unfit { counts.lacking_reply_bytes as usize } else { 0 };
+        if let Some(replies) = &mut self.replies {
+            let bytes = answer.replies.iter().map(Bytes::len).sum();
+            replies.note_answer(bytes, lacking_bytes);
+            if bytes > replies.charge.account().budget().free_buffer_bytes()
+                && let Some(charge) = batch.take_reply_charge()
+            {
+                replies.charge.merge(charge);
+            }
+        }
         for (reply, position) in answer.replies.into_iter().zip(&mut positions) {
             queue.answer(position, reply);
         }
         let Some(&next) = positions.as_slice().first() else { return Poll::Ready(None) };
-        let stop = answer.stop.unwrap_or(StepStop::OutcomeUnknown);
+        let mut stop = answer.stop.unwrap_or(StepStop::OutcomeUnknown);
+        if lacking_bytes > 0
+            && let Some(queued) = queue.step_at(next)
+        {
+            queued.lacking_reply_bytes = lacking_bytes;
+            stop = StepStop::SendAgain;
+        }
         for position in positions {
             let Some(queued) = queue.step_at(position) else { continue };
             queued.is_repeat |= stop == StepStop::OutcomeUnknown;

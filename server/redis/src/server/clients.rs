@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use switchboard_process::budget::{ClientAccount, ClientBudget};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -49,6 +49,7 @@ pub(crate) struct ClientEntry {
     pub(crate) id: i64,
     pub(crate) address: SocketAddr,
     pub(crate) account: Arc<ClientAccount>,
+    pub(crate) socket: SharedSocket,
     table: ClientTable,
 }
 
@@ -75,13 +76,14 @@ impl ClientTable {
             library: String::new(),
             library_version: String::new(),
         };
+        let to_cut = socket.clone();
         let close = move || {
             stop.cancel();
-            socket.cut();
+            to_cut.cut();
         };
         let account = ClientAccount::open(&self.budget, format!("Redis client {address}"), close);
         self.by_id.lock().insert(id, details);
-        ClientEntry { id, address, account, table: self.clone() }
+        ClientEntry { id, address, account, socket, table: self.clone() }
     }
 
     pub(crate) fn describe(&self, ids: RangeInclusive<i64>) -> RespReply {
@@ -185,6 +187,10 @@ pub(crate) struct SharedSocket(Arc<Mutex<TcpStream>>);
 impl SharedSocket {
     pub(crate) fn new(socket: TcpStream) -> Self {
         Self(Arc::new(Mutex::new(socket)))
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, TcpStream> {
+        self.0.lock()
     }
 
     /// Ends the connection, even if its event loop hangs in a write to the disk.

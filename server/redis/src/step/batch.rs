@@ -20,7 +20,7 @@ use switchboard_raft::{
 };
 use tokio::runtime::Handle;
 
-use super::{RespStep, encoding::encode_steps};
+use super::{RespStep, encoding::encode_steps, reply_room::ReplyRoom};
 use crate::{
     RespError, RespReply,
     keyspace::{INTERRUPTED, Keyspace, ValueSource},
@@ -41,8 +41,10 @@ const RESP_INLINE_USE_BYTES: usize = 256;
 pub(crate) struct RespBatch {
     steps: Vec<Arc<RespStep>>,
     placement: KeyPlacement,
-    /// The lock is held to add the counts of one step.
-    counts: Mutex<StepCounts>,
+    /// What is reserved for the answer of another node.
+    expected_reply_bytes: usize,
+    /// The lock is held to add the results of one step.
+    results: Mutex<BatchResults>,
     /// Set if the leader sends the publications.
     news: OnceLock<Arc<ClientNews>>,
     /// Created by the first step that has notices.
@@ -53,17 +55,33 @@ pub(crate) struct RespBatch {
     charges: Mutex<Vec<Charge>>,
 }
 
+struct BatchResults {
+    counts: StepCounts,
+    room: ReplyRoom,
+}
+
 impl RespBatch {
-    pub(crate) fn new(steps: Vec<Arc<RespStep>>, placement: KeyPlacement) -> Self {
+    pub(crate) fn new(
+        steps: Vec<Arc<RespStep>>,
+        placement: KeyPlacement,
+        room: ReplyRoom,
+        expected_reply_bytes: usize,
+    ) -> Self {
         Self {
             steps,
             placement,
-            counts: Mutex::default(),
+            expected_reply_bytes,
+            results: Mutex::new(BatchResults { counts: StepCounts::default(), room }),
             news: OnceLock::new(),
             publisher: OnceLock::new(),
             account: OnceLock::new(),
             charges: Mutex::default(),
         }
+    }
+
+    /// The room that the replies have taken on their client's node.
+    pub(crate) fn take_reply_charge(&self) -> Option<Charge> {
+        self.results.lock().room.take_charge()
     }
 
     /// Returns false if the reply to a large read of one key has no room. The client's node then makes
@@ -116,16 +134,18 @@ impl StepBatch for RespBatch {
         if values.is_halted() {
             return;
         }
-        if !self.try_charge_reply(step, reply.len()) {
+        let BatchResults { counts, room } = &mut *self.results.lock();
+        let has_room = room.admit(index, reply.len());
+        counts.lacking_reply_bytes = if has_room { 0 } else { reply.len() as u32 };
+        if !has_room || !self.try_charge_reply(step, reply.len()) {
             return values.halt(StepHalt::Unfit);
         }
         if !is_accepted {
             return values.effects().discard_writes();
         }
-        let mut counts = self.counts.lock();
         counts.hits += hits;
         counts.misses += misses;
-        count_split_loss(step, values.effects(), &mut counts);
+        count_split_loss(step, values.effects(), counts);
     }
 
     fn has_script(&self, index: usize) -> bool {
@@ -143,7 +163,7 @@ impl StepBatch for RespBatch {
     fn refuse(&self, refusal: &StepRefusal, reply: &mut BytesMut) {
         let error = match refusal {
             StepRefusal::MemoryFull => {
-                self.counts.lock().memory_refusals += 1;
+                self.results.lock().counts.memory_refusals += 1;
                 MEMORY_FULL
             }
             StepRefusal::DiskFull => ValueCallError::Overloaded.into(),
@@ -181,8 +201,17 @@ impl ClientSteps for RespBatch {
         self.news.get_or_init(|| news.clone());
     }
 
-    fn charge_replies_to(&self, account: &Arc<ClientAccount>) {
+    fn reserve_replies(&self) -> Option<u32> {
+        let room = &mut self.results.lock().room;
+        room.try_grow_to(self.expected_reply_bytes);
+        u32::try_from(room.bytes()).ok()
+    }
+
+    fn limit_replies(&self, account: &Arc<ClientAccount>, bytes_max: Option<u32>) {
         self.account.get_or_init(|| account.clone());
+        if let Some(bytes_max) = bytes_max {
+            self.results.lock().room = ReplyRoom::fixed(bytes_max as usize);
+        }
     }
 
     fn add_receivers<'a>(&'a self, answer: &'a mut StepAnswer) -> Option<BoxFuture<'a, ()>> {
@@ -190,7 +219,7 @@ impl ClientSteps for RespBatch {
     }
 
     fn counts(&self) -> StepCounts {
-        *self.counts.lock()
+        self.results.lock().counts
     }
 }
 

@@ -3,20 +3,52 @@
 use std::{
     fmt,
     sync::{
-        Arc, Weak,
+        Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
 };
 
-use parking_lot::Mutex;
+use tokio::net::TcpStream;
 
-use super::{ClientBudget, ShareSemaphores, new_semaphores};
+use super::{ClientBudget, ShareSemaphores, TransferDirection, new_semaphores, pace::Pace};
 
 type CloseConnection = Box<dyn Fn() + Send + Sync>;
 
+/// Why a connection is closed in the middle of a request or a reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CutReason {
+    Pause,
+    Slow,
+    Largest,
+}
+
+impl CutReason {
+    pub const ALL: [Self; 3] = [Self::Pause, Self::Slow, Self::Largest];
+
+    /// The value of the label `reason` in the metric.
+    #[must_use]
+    pub fn label(self) -> &'static str {
+        match self {
+            Self::Pause => "pause",
+            Self::Slow => "slow",
+            Self::Largest => "largest",
+        }
+    }
+
+    fn explain(self) -> &'static str {
+        match self {
+            Self::Pause => "it has paused for too long",
+            Self::Slow => "it hardly reads or writes, while others wait for its memory",
+            Self::Largest => {
+                "the buffers of all clients are at their limit, and it has the largest"
+            }
+        }
+    }
+}
+
 pub struct ClientAccount {
     pub(super) budget: Arc<ClientBudget>,
-    id: u64,
+    pub(super) id: u64,
     /// Names the client in the log.
     name: String,
     /// The bytes of the account's charges.
@@ -25,16 +57,12 @@ pub struct ClientAccount {
     /// publication that waits for several subscribers.
     pub inbox_bytes: AtomicUsize,
     pub(super) shares: ShareSemaphores,
-    /// Each new [`ClientTransfer`] holds a clone.
-    transfers: Mutex<Arc<()>>,
+    /// What the account's charges have of the share for requests.
+    pub(super) request_bytes: AtomicUsize,
+    /// One for each [`TransferDirection`].
+    paces: [Pace; 2],
     close: Option<CloseConnection>,
     is_closed: AtomicBool,
-}
-
-/// Exists while a request arrives or a reply leaves, so while the client sets the pace.
-#[derive(Debug)]
-pub struct ClientTransfer {
-    _marker: Arc<()>,
 }
 
 impl ClientAccount {
@@ -63,21 +91,40 @@ impl ClientAccount {
             bytes: AtomicUsize::new(0),
             inbox_bytes: AtomicUsize::new(0),
             shares: new_semaphores(budget.client_units_max),
-            transfers: Mutex::default(),
+            request_bytes: AtomicUsize::new(0),
+            paces: Default::default(),
             close,
             is_closed: AtomicBool::new(false),
         })
     }
 
     #[must_use]
-    pub fn begin_transfer(&self) -> ClientTransfer {
-        ClientTransfer { _marker: self.transfers.lock().clone() }
+    pub fn budget(&self) -> &ClientBudget {
+        &self.budget
     }
 
-    /// The result has strong references until all present transfers have ended.
-    pub(super) fn watch_transfers(&self) -> Weak<()> {
-        let present = std::mem::take(&mut *self.transfers.lock());
-        Arc::downgrade(&present)
+    pub(crate) fn count_undelivered(&self, socket: &TcpStream) -> Option<u64> {
+        (self.budget.count_undelivered)(socket)
+    }
+
+    pub fn note_moved(&self, direction: TransferDirection, bytes: usize) {
+        self.pace(direction).add_moved(bytes as u64);
+    }
+
+    /// The bytes that have moved in both directions.
+    #[must_use]
+    pub fn moved_bytes(&self) -> u64 {
+        self.paces.iter().map(Pace::moved_bytes).sum()
+    }
+
+    /// True while a reply that has room in a share waits for the client.
+    #[must_use]
+    pub fn is_sending(&self) -> bool {
+        self.pace(TransferDirection::Outgoing).has_transfer_in([true; _])
+    }
+
+    pub(super) fn pace(&self, direction: TransferDirection) -> &Pace {
+        &self.paces[direction as usize]
     }
 
     /// What closing the connection would free at most.
@@ -85,11 +132,12 @@ impl ClientAccount {
         self.bytes.load(Relaxed) + self.inbox_bytes.load(Relaxed)
     }
 
-    pub(super) fn close(&self, reason: &str) {
+    pub(super) fn close(&self, reason: CutReason) {
         let Some(close) = &self.close else { return };
         if !self.is_closed.swap(true, Relaxed) {
             let bytes = self.held_bytes();
-            tracing::warn!(client = self.name, bytes, "closing a connection: {reason}");
+            tracing::warn!(client = self.name, bytes, "closing a connection: {}", reason.explain());
+            self.budget.pressure.count_cut(reason);
         }
         close();
     }

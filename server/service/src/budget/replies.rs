@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::{BudgetFull, BudgetShare, Charge, ClientAccount};
 
@@ -84,7 +84,12 @@ pub async fn build_reply<F: Future>(
         let needed_bytes = room.needed_bytes.max(2 * room.charge.bytes());
         drop(room);
         let deadline = *deadline.get_or_insert_with(|| Instant::now() + wait_max);
-        charge = Charge::wait(account, share, needed_bytes, deadline).await?;
+        let Ok(granted) = timeout_at(deadline, Charge::wait(account, share, needed_bytes)).await
+        else {
+            account.budget().pressure().count_refusal();
+            return Err(BudgetFull);
+        };
+        charge = granted;
     }
 }
 

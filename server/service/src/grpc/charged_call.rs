@@ -1,41 +1,56 @@
 //! Charges the messages of a call to the budget of all clients.
 //!
-//! A request is charged when its length arrives, and refused if there is no room. It cannot wait:
-//! its unread bytes would fill the window of the connection, and stop the calls that have room.
+//! A request is charged as its bytes arrive, and refused if there is no room. It cannot wait: its
+//! unread bytes would fill the window of the connection, and stop the calls that have room.
 
 use std::{
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame};
 use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 use tonic::{Status, body::Body};
 
+use super::{message_assembly::MessageAssembly, rpc::BudgetRule};
 use crate::{
-    budget::{BudgetFull, BudgetShare, Charge, ClientAccount, ClientTransfer},
-    limits::GRPC_CALL_BYTES,
+    budget::{BudgetFull, Charge, ClientAccount, ClientTransfer, RequestLane, TransferDirection},
+    limits::{BUDGET_SMALL_BYTES, GRPC_CALL_BYTES},
 };
-
-/// A flag for compression, and the length.
-const MESSAGE_HEADER_BYTES: usize = 5;
 
 /// The charge of one call, which its request, its handler and its response share.
 pub(super) struct ChargedCall {
     pub(super) account: Arc<ClientAccount>,
+    rule: BudgetRule,
     charge: Mutex<Charge>,
 }
 
 impl ChargedCall {
-    pub(super) fn new(account: &Arc<ClientAccount>) -> Arc<Self> {
-        Arc::new(Self { account: account.clone(), charge: Mutex::new(Charge::new(account, 0)) })
+    pub(super) fn new(account: &Arc<ClientAccount>, rule: BudgetRule) -> Arc<Self> {
+        let charge = Mutex::new(Charge::new(account, 0));
+        Arc::new(Self { account: account.clone(), rule, charge })
     }
 
+    /// Adds bytes to a request that has arrived. A small read takes no share while it waits for the
+    /// disk or for the room of its reply, so thousands can wait.
     pub(super) fn add_request_bytes(&self, bytes: usize) -> Result<(), BudgetFull> {
-        self.charge.lock().try_grow(BudgetShare::Requests, bytes)
+        let mut charge = self.charge.lock();
+        let all_bytes = charge.bytes() + bytes;
+        let is_small_read = self.rule == BudgetRule::Read && all_bytes <= BUDGET_SMALL_BYTES;
+        if is_small_read && self.account.budget().has_backlog_room() {
+            charge.set_bytes(all_bytes);
+            return Ok(());
+        }
+        charge.try_add_request(bytes).inspect_err(|_| self.count_refusal())
+    }
+
+    fn count_refusal(&self) {
+        self.account.budget().pressure().count_refusal();
     }
 
     pub(super) fn add_reply(&self, reply: Charge) {
@@ -51,7 +66,8 @@ impl ChargedCall {
         Body::new(ChargedRequest {
             body,
             call: self.clone(),
-            framing: MessageFraming::new(message_bytes_max),
+            assembly: MessageAssembly::new(message_bytes_max),
+            began_at: None,
             transfer: None,
             is_refused: false,
         })
@@ -59,15 +75,8 @@ impl ChargedCall {
 
     /// Counts the message that is arriving on a stream. The handler bounds the complete ones.
     pub(super) fn count_requests(&self, body: Body, message_bytes_max: usize) -> Body {
-        let mut framing = MessageFraming::new(message_bytes_max);
-        let mut charge = Charge::new(&self.account, 0);
-        Body::new(body.map_frame(move |frame| {
-            if let Some(data) = frame.data_ref() {
-                framing.advance(data);
-                charge.set_bytes(framing.incomplete_bytes());
-            }
-            frame
-        }))
+        let assembly = MessageAssembly::new(message_bytes_max);
+        Body::new(CountedRequests { body, assembly, charge: Charge::new(&self.account, 0) })
     }
 
     /// Keeps the call's charge until its response has left, and counts each further response.
@@ -82,24 +91,68 @@ impl ChargedCall {
     }
 }
 
+type NextFrame = Option<Result<Frame<Bytes>, Status>>;
+
+/// Returns the next data of `body`, or else what has come in its place.
+fn poll_data(
+    body: &mut Body,
+    assembly: &MessageAssembly,
+    context: &mut Context<'_>,
+) -> Poll<Result<Bytes, NextFrame>> {
+    let other = match ready!(Pin::new(body).poll_frame(context)) {
+        Some(Ok(frame)) => match frame.into_data() {
+            Ok(data) => return Poll::Ready(Ok(data)),
+            Err(trailers) => Some(Ok(trailers)),
+        },
+        Some(Err(error)) => return Poll::Ready(Err(Some(Err(error)))),
+        None => None,
+    };
+    if assembly.held_bytes() > 0 {
+        return Poll::Ready(Err(Some(Err(Status::internal("the request ends within a message")))));
+    }
+    Poll::Ready(Err(other))
+}
+
 struct ChargedRequest {
     body: Body,
     call: Arc<ChargedCall>,
-    framing: MessageFraming,
+    assembly: MessageAssembly,
+    /// Set if the request has not come in one piece.
+    began_at: Option<Instant>,
     transfer: Option<ClientTransfer>,
     is_refused: bool,
 }
 
 impl ChargedRequest {
-    fn admit(&mut self, data: &[u8]) -> Result<(), BudgetFull> {
-        let announced_bytes = self.framing.advance(data);
-        if announced_bytes > 0 {
-            self.call.add_request_bytes(GRPC_CALL_BYTES + announced_bytes)?;
+    /// Charges the `bytes` that the assembly has just taken.
+    fn admit(&mut self, bytes: usize) -> Result<(), BudgetFull> {
+        let is_first = self.began_at.is_none();
+        let bytes_with_call = if is_first { GRPC_CALL_BYTES + bytes } else { bytes };
+        if is_first && self.body.is_end_stream() {
+            return self.call.add_request_bytes(bytes_with_call);
         }
-        if self.transfer.is_none() && !self.body.is_end_stream() {
-            self.transfer = self.call.charge.lock().begin_transfer();
+        let now = Instant::now();
+        let client_time = self.began_at.map_or(Duration::ZERO, |began_at| now - began_at);
+        self.began_at.get_or_insert(now);
+        self.call.account.note_moved(TransferDirection::Incoming, bytes);
+        if is_first && self.assembly.missing_bytes() == 0 {
+            self.call.add_request_bytes(bytes_with_call)?;
+            self.transfer = self.call.charge.lock().begin_transfer(TransferDirection::Incoming);
+            return Ok(());
         }
-        Ok(())
+        let mut charge = self.call.charge.lock();
+        let expected_bytes = charge.bytes() + bytes_with_call + self.assembly.missing_bytes();
+        let lane = RequestLane::choose(expected_bytes, client_time);
+        let grown = charge.try_grow_request(bytes_with_call, expected_bytes, lane);
+        self.transfer = charge.begin_transfer(TransferDirection::Incoming);
+        grown.inspect_err(|_| self.call.count_refusal())
+    }
+
+    fn refuse(&mut self) {
+        self.is_refused = true;
+        self.transfer = None;
+        self.assembly.discard();
+        drop(self.call.take_charge());
     }
 }
 
@@ -107,95 +160,52 @@ impl HttpBody for ChargedRequest {
     type Data = Bytes;
     type Error = Status;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        while !self.is_refused {
-            let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
-            let data = frame.iter().flatten().find_map(Frame::data_ref);
-            self.is_refused = data.is_some_and(|data| self.admit(data).is_err());
-            if !self.is_refused {
-                return Poll::Ready(frame);
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<NextFrame> {
+        let this = self.get_mut();
+        while !this.is_refused {
+            let data = match ready!(poll_data(&mut this.body, &this.assembly, context)) {
+                Ok(data) => data,
+                Err(other) => return Poll::Ready(other),
+            };
+            let bytes = data.len();
+            let passed = this.assembly.push(data);
+            if bytes > 0 && this.admit(bytes).is_err() {
+                this.refuse();
+            } else if let Some(passed) = passed {
+                return Poll::Ready(Some(Ok(Frame::data(passed))));
             }
         }
         // HTTP/2 ends a connection that gets many frames for closed streams. So the rest is read.
-        while let Some(Ok(_)) = ready!(Pin::new(&mut self.body).poll_frame(context)) {}
+        while let Ok(data) = ready!(poll_data(&mut this.body, &this.assembly, context)) {
+            this.call.account.note_moved(TransferDirection::Incoming, data.len());
+        }
         Poll::Ready(Some(Err(BudgetFull.into())))
     }
 }
 
-/// Finds the lengths of the messages in the bytes of a stream.
-struct MessageFraming {
-    /// The decoder refuses a longer message, so it takes no memory.
-    message_bytes_max: usize,
-    header: [u8; MESSAGE_HEADER_BYTES],
-    header_len: usize,
-    message_bytes: usize,
-    missing_bytes: usize,
+struct CountedRequests {
+    body: Body,
+    assembly: MessageAssembly,
+    charge: Charge,
 }
 
-impl MessageFraming {
-    fn new(message_bytes_max: usize) -> Self {
-        let header = [0; MESSAGE_HEADER_BYTES];
-        Self { message_bytes_max, header, header_len: 0, message_bytes: 0, missing_bytes: 0 }
-    }
+impl HttpBody for CountedRequests {
+    type Data = Bytes;
+    type Error = Status;
 
-    /// Returns the size of the messages whose headers end in `data`.
-    fn advance(&mut self, mut data: &[u8]) -> usize {
-        let mut announced_bytes = 0;
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<NextFrame> {
+        let this = self.get_mut();
         loop {
-            let skipped = self.missing_bytes.min(data.len());
-            self.missing_bytes -= skipped;
-            let Some((byte, rest)) = data[skipped..].split_first() else { return announced_bytes };
-            data = rest;
-            self.header[self.header_len] = *byte;
-            self.header_len += 1;
-            if self.header_len == MESSAGE_HEADER_BYTES {
-                announced_bytes += self.begin_message();
+            let data = match ready!(poll_data(&mut this.body, &this.assembly, context)) {
+                Ok(data) => data,
+                Err(other) => return Poll::Ready(other),
+            };
+            this.charge.account().note_moved(TransferDirection::Incoming, data.len());
+            let passed = this.assembly.push(data);
+            this.charge.set_bytes(this.assembly.held_bytes());
+            if let Some(passed) = passed {
+                return Poll::Ready(Some(Ok(Frame::data(passed))));
             }
         }
-    }
-
-    fn begin_message(&mut self) -> usize {
-        let [_, length @ ..] = self.header;
-        self.header_len = 0;
-        self.missing_bytes = u32::from_be_bytes(length) as usize;
-        let is_accepted = self.missing_bytes <= self.message_bytes_max;
-        self.message_bytes =
-            if is_accepted { MESSAGE_HEADER_BYTES + self.missing_bytes } else { 0 };
-        self.message_bytes
-    }
-
-    /// The size of the message that has begun to arrive, or 0.
-    fn incomplete_bytes(&self) -> usize {
-        if self.missing_bytes > 0 { self.message_bytes } else { 0 }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn messages_are_found_however_their_bytes_are_divided() {
-        let mut stream = Vec::new();
-        for length in [3_u8, 0, 200] {
-            stream.extend([0, 0, 0, 0, length]);
-            stream.extend(vec![0xff; length.into()]);
-        }
-        for piece in 1..=stream.len() {
-            let mut framing = MessageFraming::new(200);
-            let announced: usize = stream.chunks(piece).map(|data| framing.advance(data)).sum();
-            assert_eq!(announced, stream.len());
-            assert_eq!(framing.incomplete_bytes(), 0);
-        }
-    }
-
-    #[test]
-    fn a_message_above_the_limit_is_left_to_the_decoder() {
-        let mut framing = MessageFraming::new(200);
-        assert_eq!(framing.advance(&[0, 0xff, 0xff, 0xff, 0xff, 1]), 0);
-        assert_eq!(framing.incomplete_bytes(), 0);
     }
 }

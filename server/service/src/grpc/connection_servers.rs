@@ -27,10 +27,11 @@ use super::{
     dispatch::Dispatcher,
     incoming::{AcceptedConnection, SocketOrPipe},
     outage::ClientConnection,
+    silence::SilenceWatch,
 };
 use crate::{
     Readiness,
-    budget::{ClientAccount, ClientBudget},
+    budget::{ClientAccount, ClientBudget, DeliveryWatch},
     event_loops,
 };
 
@@ -41,6 +42,7 @@ pub(super) struct ConnectionServers {
     pub(super) server: Server,
     pub(super) dispatcher: Dispatcher,
     pub(super) budget: Option<Arc<ClientBudget>>,
+    pub(super) ping_interval: Duration,
     pub(super) readiness: Readiness,
     pub(super) shutdown: CancellationToken,
 }
@@ -97,7 +99,12 @@ impl ConnectionServers {
             let cut = cut.clone();
             accepted.caller.account = Some(ClientAccount::open(budget, name, move || cut.cancel()));
         }
-        let connection = ServedConnection::new(accepted, cut.clone(), closed.clone().drop_guard());
+        let connection = ServedConnection::new(
+            accepted,
+            self.ping_interval,
+            cut.clone(),
+            closed.clone().drop_guard(),
+        );
         let close = self.shutdown.child_token();
         let supervision = supervise(client, certificate_life, close.clone(), cut);
         let server_close = closed.clone();
@@ -151,16 +158,29 @@ async fn supervise(
 pub(super) struct ServedConnection {
     accepted: AcceptedConnection,
     cut: Pin<Box<WaitForCancellationFutureOwned>>,
+    delivery: DeliveryWatch,
+    ping_interval: Duration,
+    /// Started by the first wait, so that its timer belongs to the connection's event loop.
+    silence: Option<SilenceWatch>,
     _reports_close: DropGuard,
 }
 
 impl ServedConnection {
     pub(super) fn new(
         accepted: AcceptedConnection,
+        ping_interval: Duration,
         cut: CancellationToken,
         reports_close: DropGuard,
     ) -> Self {
-        Self { accepted, cut: Box::pin(cut.cancelled_owned()), _reports_close: reports_close }
+        let cut = Box::pin(cut.cancelled_owned());
+        Self {
+            accepted,
+            cut,
+            delivery: DeliveryWatch::default(),
+            ping_interval,
+            silence: None,
+            _reports_close: reports_close,
+        }
     }
 
     /// Polls a read or a write. Once the connection is cut, it fails instead of waiting.
@@ -171,10 +191,30 @@ impl ServedConnection {
     ) -> Poll<io::Result<T>> {
         match poll_io(Pin::new(&mut self.accepted.stream), context) {
             Poll::Pending => {
+                if self.poll_is_client_lost(context) {
+                    return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+                }
                 let end = self.cut.as_mut().poll(context);
                 end.map(|()| Err(io::ErrorKind::ConnectionAborted.into()))
             }
             ready => ready,
+        }
+    }
+
+    /// Also measures the pace of the client. Only a connection with an account is watched.
+    fn poll_is_client_lost(&mut self, context: &mut Context<'_>) -> bool {
+        let Some(account) = &self.accepted.caller.account else { return false };
+        if account.is_sending() {
+            self.delivery.poll_delivery(context, account, || self.accepted.socket());
+        }
+        let silence = self.silence.get_or_insert_with(|| SilenceWatch::new(self.ping_interval));
+        silence.poll_is_lost(context, || account.count_undelivered(self.accepted.socket()?))
+    }
+
+    fn note_written(&mut self, result: &Poll<io::Result<usize>>) {
+        if let (Some(account), Poll::Ready(Ok(bytes))) = (&self.accepted.caller.account, result) {
+            self.delivery.note_written(account, *bytes);
+            self.silence.iter_mut().for_each(|silence| silence.note_written(*bytes));
         }
     }
 }
@@ -193,7 +233,11 @@ impl AsyncRead for ServedConnection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.poll_stream(context, |stream, context| stream.poll_read(context, buffer))
+        let result = self.poll_stream(context, |stream, context| stream.poll_read(context, buffer));
+        if result.is_ready() {
+            self.silence.iter_mut().for_each(SilenceWatch::note_read);
+        }
+        result
     }
 }
 
@@ -203,7 +247,9 @@ impl AsyncWrite for ServedConnection {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.poll_stream(context, |stream, context| stream.poll_write(context, bytes))
+        let result = self.poll_stream(context, |stream, context| stream.poll_write(context, bytes));
+        self.note_written(&result);
+        result
     }
 
     fn poll_write_vectored(
@@ -211,7 +257,10 @@ impl AsyncWrite for ServedConnection {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.poll_stream(context, |stream, context| stream.poll_write_vectored(context, slices))
+        let result = self
+            .poll_stream(context, |stream, context| stream.poll_write_vectored(context, slices));
+        self.note_written(&result);
+        result
     }
 
     fn is_write_vectored(&self) -> bool {

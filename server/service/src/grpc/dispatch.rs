@@ -119,7 +119,7 @@ impl Dispatcher {
         caller.patience = Patience::from_headers(request.headers())?;
         let charged = match rpc.budget_rule {
             BudgetRule::Exempt => None,
-            BudgetRule::Write | BudgetRule::Read => caller.account.as_ref().map(ChargedCall::new),
+            rule => caller.account.as_ref().map(|account| ChargedCall::new(account, rule)),
         };
         Ok(Box::pin(PermittedCall { rpc: rpc.clone(), caller, charged }.serve(request)))
     }
@@ -149,7 +149,11 @@ struct PermittedCall {
 
 impl PermittedCall {
     async fn serve(self, request: http::Request<Body>) -> Result<http::Response<Body>, Infallible> {
-        let bytes_max = self.rpc.request_bytes_max;
+        let memory_bytes_max = match &self.charged {
+            Some(charged) => charged.account.budget().request_bytes_max(),
+            None => usize::MAX,
+        };
+        let bytes_max = self.rpc.request_bytes_max.min(memory_bytes_max);
         // On the wire, a single message is a stream of one message.
         let mut grpc = Grpc::new(WireCodec::default()).max_decoding_message_size(bytes_max);
         let Some(charged) = self.charged.clone() else {

@@ -51,6 +51,15 @@ impl AcceptedConnection {
     fn new(stream: SocketOrPipe, caller: Caller) -> Self {
         Self { stream, caller, admission: None }
     }
+
+    /// `None` for a pipe.
+    pub(super) fn socket(&self) -> Option<&TcpStream> {
+        match &self.stream {
+            Either::Left(Either::Left(plain)) => Some(plain),
+            Either::Left(Either::Right(tls)) => Some(tls.get_ref().0.get_ref()),
+            Either::Right(_) => None,
+        }
+    }
 }
 
 /// Why a connection was refused.

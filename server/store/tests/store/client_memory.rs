@@ -6,7 +6,7 @@ use serde_json::json;
 use switchboard_api::rpc::{AnyMessage, WireCodec};
 use switchboard_api::v1::{self, ValueRef, ValueWrite, value_service_client::ValueServiceClient};
 use switchboard_harness::RespClient;
-use switchboard_process::budget::{BudgetShare, Charge, ClientAccount};
+use switchboard_process::budget::{Charge, ClientAccount};
 use tempfile::TempDir;
 use tokio::net::{TcpListener, TcpStream};
 use tonic::{Code, transport::Channel};
@@ -22,18 +22,18 @@ use crate::{
 
 /// The clients get 8 MiB of it.
 const NODE_MIB: u64 = 40;
-const VALUE_BYTES: usize = 400_000;
+pub(crate) const VALUE_BYTES: usize = 400_000;
 /// So many values are three times what the clients get.
 const BURST: usize = 60;
 
-struct SmallNode {
-    store: TestStore,
+pub(crate) struct SmallNode {
+    pub(crate) store: TestStore,
     _files: (TempDir, Container),
 }
 
 impl SmallNode {
     /// Starts a node that has the large value `page`.
-    async fn start() -> Self {
+    pub(crate) async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let container = Container::with_mib(NODE_MIB);
         let store = container.start(config(dir.path())).await;
@@ -41,10 +41,24 @@ impl SmallNode {
         Self { store, _files: (dir, container) }
     }
 
-    async fn shutdown(self) {
+    pub(crate) async fn shutdown(self) {
         wait_for_empty_budget(&self.store).await;
         self.store.server.shutdown().await;
     }
+}
+
+/// Starts three nodes that have the large value `page`.
+pub(crate) async fn start_small_cluster() -> (TestStores, Container) {
+    let container = Container::with_mib(NODE_MIB);
+    let mut nodes = TestStores { dirs: Vec::new(), stores: Vec::new() };
+    for node_id in 1..=3 {
+        let dir = tempfile::tempdir().unwrap();
+        nodes.stores.push(container.start(member_config(dir.path(), node_id)).await);
+        nodes.dirs.push(dir);
+    }
+    let nodes = nodes.form_cluster().await;
+    write_at(&nodes.stores[0], put("page")).await;
+    (nodes, container)
 }
 
 fn put(key: &str) -> ValueWrite {
@@ -60,7 +74,7 @@ pub(crate) async fn read(channel: &Channel, key: &str) -> Option<usize> {
     single(response.into_inner().results).value.map(|value| value.data.len())
 }
 
-async fn wait_for_empty_budget(store: &TestStore) {
+pub(crate) async fn wait_for_empty_budget(store: &TestStore) {
     let budget = &store.server.node().budget;
     wait_until("all charges have ended", async || budget.bytes() == 0).await;
 }
@@ -79,15 +93,7 @@ async fn connect_without_reading(store: &TestStore) -> Channel {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_burst_of_large_reads_waits_for_room_at_the_leader_and_at_its_followers() {
-    let container = Container::with_mib(NODE_MIB);
-    let mut nodes = TestStores { dirs: Vec::new(), stores: Vec::new() };
-    for node_id in 1..=3 {
-        let dir = tempfile::tempdir().unwrap();
-        nodes.stores.push(container.start(member_config(dir.path(), node_id)).await);
-        nodes.dirs.push(dir);
-    }
-    let nodes = nodes.form_cluster().await;
-    write_at(&nodes.stores[0], put("page")).await;
+    let (nodes, _container) = start_small_cluster().await;
     for store in &nodes.stores {
         let lengths = join_all((0..BURST).map(|_| read(&store.channel, "page"))).await;
         assert_eq!(lengths, [Some(VALUE_BYTES); BURST]);
@@ -107,10 +113,11 @@ async fn a_write_without_room_is_refused_and_has_no_effect() {
     let channel = &node.store.channel;
     let budget = &node.store.server.node().budget;
     let mut taken = Vec::new();
-    for _ in 0..2 {
-        let account = ClientAccount::open_lasting(budget);
-        let mut charge = Charge::new(&account, 0);
-        charge.try_grow(BudgetShare::Requests, 1 << 20).unwrap();
+    loop {
+        let mut charge = Charge::new(&ClientAccount::open_lasting(budget), 0);
+        if charge.try_add_request(VALUE_BYTES).is_err() {
+            break;
+        }
         taken.push(charge);
     }
     let request = v1::WriteValuesRequest { writes: vec![put("refused")] };

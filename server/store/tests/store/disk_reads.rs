@@ -74,5 +74,9 @@ async fn reads_that_wait_for_the_disk_share_few_threads_and_delay_no_other_reque
 
     drop(hang);
     waiting.join_all().await;
+
+    // A step that reads from the disk runs in the pool, where it has to announce its new channel.
+    let transaction = ["MULTI", "STRLEN old", "PUBLISH news hello", "EXEC"].map(str::to_owned);
+    assert_eq!(client.pipeline(transaction).await[3], "[20000 0]");
     store.server.shutdown().await;
 }

@@ -43,6 +43,7 @@ mod server;
 mod sessions;
 mod shard_moves;
 mod sick_nodes;
+mod slow_clients;
 mod splits;
 mod status;
 mod upgrade;

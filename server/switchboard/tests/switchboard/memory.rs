@@ -144,3 +144,33 @@ fn an_idle_node_gives_back_the_memory_that_it_has_freed() {
     redis.send("FLUSHALL\r\n");
     wait_until("the memory is returned", || resident_bytes(&store) < filled - FILLED_BYTES / 2);
 }
+
+#[test]
+fn reads_of_many_sizes_take_little_memory() {
+    const SESSIONS: usize = 20;
+    const CONNECTIONS: usize = 300;
+    switchboard_process::open_files::raise_limit();
+    let data = tempfile::tempdir().unwrap();
+    let flags = ["--single", "--shards", "1", "--listen-resp", "127.0.0.1:0"];
+    let mut writer = start_store(1, data.path(), &flags, &[]);
+    writer.wait_ready().unwrap();
+    for session in 1..=SESSIONS as u64 {
+        write_values(&writer, [session].into_iter(), 10_000 * session);
+    }
+    // After a restart, the values are read from their files.
+    drop(writer);
+    let mut store = start_store(1, data.path(), &flags, &[NO_PURGE_DELAY]);
+    store.wait_ready().unwrap();
+    let mut pool = Vec::from_iter((0..CONNECTIONS).map(|_| BlockingRespClient::connect(&store)));
+    for round in 0..5 {
+        for (number, client) in pool.iter_mut().enumerate() {
+            client.send(format!("GET {:08}\r\n", 1 + (number + round) % SESSIONS));
+        }
+        for (number, client) in pool.iter_mut().enumerate() {
+            let len = client.lines().nth(1).unwrap().len();
+            assert_eq!(len, 10_000 * (1 + (number + round) % SESSIONS));
+        }
+        let used = resident_bytes(&store);
+        assert!(used < 256 * MIB, "{} MiB", used / MIB);
+    }
+}
