@@ -1,0 +1,1 @@
+"""The parts of `scripts/client-memory`: nodes, clients of their ports, and a slow disk."""
