@@ -235,15 +235,16 @@ impl<'a> StepValues<'a> {
 
     fn load(&self, info: ValueInfo, version: u64) -> Result<Bytes, StepHalt> {
         let key = info.0.key();
+        let is_same =
+            |value: &Value| value.version() == version && value.info.0.name() == key.name();
         let loaded = match self.loaded {
+            Some(loaded) if is_same(loaded) => Some(loaded.clone()),
             _ if self.context.may_block || self.shard.is_value_in_memory(&info) => {
                 self.shard.load_value(info).map_err(StepHalt::Unreadable)?
             }
-            Some(loaded) => Some(loaded.clone()),
+            Some(_) => None,
             None => return Err(StepHalt::NeedsFile(info)),
         };
-        let is_same =
-            |value: &Value| value.version() == version && value.info.0.name() == key.name();
         loaded.filter(is_same).and_then(|value| value.from_file).ok_or(StepHalt::NeedsThread)
     }
 }
