@@ -51,7 +51,7 @@ impl Shard {
         let bounds = PageBounds { after_seq, messages_max, bytes_max, now_ms };
         if let Some((pinned, calendar)) = self.pin_page_in_memory(&device, bounds) {
             self.budget.note_reads(1);
-            return self.read_pinned_page(&pinned, calendar).map(|(page, _)| page);
+            return self.read_pinned_page(&pinned, &calendar).map(|(page, _)| page);
         }
         let bytes = self.measure_page(&device, bounds);
         let shard = self.clone();

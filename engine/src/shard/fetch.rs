@@ -158,13 +158,13 @@ impl Shard {
                 }
             }
         };
-        self.read_pinned_page(&slice, calendar)
+        self.read_pinned_page(&slice, &calendar)
     }
 
     pub(super) fn read_pinned_page(
         &self,
         slice: &MailboxPage<PinnedBody>,
-        calendar: Calendar,
+        calendar: &Calendar,
     ) -> Result<(Page, bool), FetchError> {
         // Records in the log lie far apart. In a body file, those of a mailbox are neighbours.
         for (queued, pinned) in &slice.messages {

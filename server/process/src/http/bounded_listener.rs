@@ -102,14 +102,13 @@ impl IdleTimeoutStream {
         result: Poll<io::Result<usize>>,
     ) -> Poll<io::Result<usize>> {
         self.connection.set_write_blocked(result.is_pending());
-        match (self.connection.opened_account(), &result) {
-            (Some(account), Poll::Ready(Ok(bytes))) => self.delivery.note_written(account, *bytes),
-            (Some(account), Poll::Pending) => {
-                if self.delivery.poll_delivery(context, account, || self.connection.lock_socket()) {
-                    self.timeout.as_mut().reset(Instant::now() + HTTP_IDLE_MAX);
-                }
+        if let Some(account) = self.connection.opened_account() {
+            let socket = || self.connection.lock_socket();
+            if let Poll::Ready(Ok(bytes)) = result {
+                self.delivery.note_written(account, bytes);
+            } else if self.delivery.poll_delivery(context, account, socket) {
+                self.timeout.as_mut().reset(Instant::now() + HTTP_IDLE_MAX);
             }
-            _ => {}
         }
         self.check_timeout(context, result)
     }

@@ -125,10 +125,9 @@ impl Charge {
         lane: RequestLane,
     ) -> Result<(), BudgetFull> {
         let is_small = expected_bytes <= BUDGET_SMALL_BYTES;
-        let has_room = (is_small && self.is_free(bytes))
-            || (is_small && self.try_take(BudgetShare::Small, bytes))
-            || self.try_take_for_request(bytes, expected_bytes, lane);
-        if !has_room {
+        let has_small_room =
+            is_small && (self.is_free(bytes) || self.try_take(BudgetShare::Small, bytes));
+        if !has_small_room && !self.try_take_for_request(bytes, expected_bytes, lane) {
             if is_small {
                 self.account.budget.pressure.note_wanted(BudgetShare::Small as usize);
             }
