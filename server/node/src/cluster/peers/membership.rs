@@ -12,7 +12,10 @@
 //! the one with the higher index is newer. The file is replaced as a whole (temporary file, sync,
 //! rename) before the node acts as a member.
 
-use std::{io, path::Path};
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
 
 use serde::{Deserialize, Serialize};
 use switchboard_api::v1;
@@ -51,10 +54,20 @@ pub enum MembershipFileError {
 }
 
 impl MembershipFileError {
-    /// Names the data directory in the error, because an operator may not know its default path.
-    fn from_io_error(dir: &Path, error: &io::Error) -> Self {
-        Self::Io(io::Error::new(error.kind(), format!("{}: {error}", dir.display())))
+    fn from_io_error(dir: &Path, cause: io::Error) -> Self {
+        let kind = cause.kind();
+        Self::Io(io::Error::new(kind, ErrorInDirectory { dir: dir.to_owned(), cause }))
     }
+}
+
+/// Names the data directory, because an operator may not know its default path. The cause stays an
+/// error of its own, so that the advice can depend on its code.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", .dir.display())]
+struct ErrorInDirectory {
+    dir: PathBuf,
+    #[source]
+    cause: io::Error,
 }
 
 /// A cluster and its members.
@@ -124,14 +137,14 @@ impl Membership {
         match read_whole(files, &data_dir.join(FILE_NAME), FILE_BYTES_MAX) {
             Ok(bytes) => Self::parse(&bytes).map(Some),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(MembershipFileError::from_io_error(data_dir, &error)),
+            Err(error) => Err(MembershipFileError::from_io_error(data_dir, error)),
         }
     }
 
     /// Saves the membership durably.
     pub fn save(&self, files: &dyn Files, dir: &Path) -> Result<(), MembershipFileError> {
         let written = self.to_json().and_then(|json| write_atomic(files, dir, FILE_NAME, &json));
-        written.map_err(|error| MembershipFileError::from_io_error(dir, &error))
+        written.map_err(|error| MembershipFileError::from_io_error(dir, error))
     }
 
     fn to_json(&self) -> io::Result<Vec<u8>> {
