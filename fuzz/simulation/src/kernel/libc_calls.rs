@@ -25,7 +25,7 @@ use std::ffi::{c_int, c_long};
 use super::descriptors::FIRST_DESCRIPTOR;
 use super::{Errno, Kernel, with_kernel};
 
-/// Bypasses libc, and so the functions of this module.
+/// Makes a system call directly, because a call through libc would return to this module.
 ///
 /// # Safety
 /// The arguments must be valid for the system call.

@@ -56,7 +56,8 @@ async fn stay_connected(scene: Scene, was_first_login_answered: bool) -> Result<
         }
     }
     scene.wait_for_late_attempts().await;
-    let (connection, epoch) = (&connection, connection.epoch());
+    let connection = &connection;
+    let epoch = connection.epoch();
     let observe = || async move {
         let sessions = scene.locate().await.map_err(|error| error.to_string())?;
         let had_outage = !scene.world.timeline.was_service_due(since);

@@ -19,7 +19,7 @@ const STALE_REDIS_READ: PlantedBug = PlantedBug("stale-redis-read");
 pub struct LocalReader<'a> {
     replicas: &'a Replicas,
     shards: Arc<[Option<Arc<Group>>]>,
-    /// Each shard whose lease was checked, with its current time; 0 until the time is needed.
+    /// The shards whose lease was checked, each with its clock. A clock is 0 until a read needs it.
     leased: Vec<(u32, u64)>,
     traffic: &'a TrafficHistory,
     created_at: Instant,

@@ -61,7 +61,7 @@ impl ReplyRoom {
         self.charge.as_ref().is_some_and(|charge| charge.bytes() == 0)
     }
 
-    /// Keeps the room, but does not count it while `build` runs, which counts its reply by itself.
+    /// Suspends the charge while `build` runs. `build` charges its own reply, which would count twice.
     pub(crate) async fn lend_to<T>(&mut self, build: impl Future<Output = T>) -> T {
         let Some(charge) = &mut self.charge else { return build.await };
         let reserved_bytes = charge.bytes();

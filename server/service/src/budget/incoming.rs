@@ -41,7 +41,7 @@ pub struct IncomingRequest {
     began_at: Option<Instant>,
     ticket: Option<u64>,
     probe_bytes: usize,
-    /// Set while the request is in the queue, with the start of the wait.
+    /// Since when the request waits for memory. `None` while it does not wait.
     wait: Option<(WaitingCall, Instant)>,
     final_turn: FinalTurn,
     transfer: Option<ClientTransfer>,

@@ -212,10 +212,10 @@ impl ServedConnection {
     }
 
     fn note_written(&mut self, result: &Poll<io::Result<usize>>) {
-        if let (Some(account), Poll::Ready(Ok(bytes))) = (&self.accepted.caller.account, result) {
-            self.delivery.note_written(account, *bytes);
-            self.silence.iter_mut().for_each(|silence| silence.note_written(*bytes));
-        }
+        let Some(account) = &self.accepted.caller.account else { return };
+        let Poll::Ready(Ok(bytes)) = result else { return };
+        self.delivery.note_written(account, *bytes);
+        self.silence.iter_mut().for_each(|silence| silence.note_written(*bytes));
     }
 }
 
