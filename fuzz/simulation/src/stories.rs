@@ -11,6 +11,7 @@ mod devices;
 mod own_gateway;
 mod redis;
 mod scene;
+mod slow_clients;
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -79,6 +80,8 @@ pub(crate) const STORIES: &[Story] = &[
     story!("device-changes-gateway", Short, Outside, devices::change_gateway),
     story!("device-keeps-writing", Short, Outside, devices::keep_writing),
     story!("redis-behind-a-balancer", Short, Outside, redis::write_through_balancer),
+    story!("slow-upload", Long, Outside, slow_clients::upload_steadily),
+    story!("slow-pipeline-reader", Long, Outside, slow_clients::read_pipelines_steadily),
     story!("device-traffic", Long, Outside, campaign_clients::run_device_traffic),
     story!("user-histories", Long, Recorder, campaign_clients::record_users),
     story!("value-histories", Long, Recorder, campaign_clients::record_values),

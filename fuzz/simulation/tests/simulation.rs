@@ -96,6 +96,12 @@ fn a_client_that_keeps_to_a_leader_without_a_majority_is_found() {
 }
 
 #[test]
+fn a_node_that_cuts_a_steady_upload_is_found() {
+    let arguments = "--seconds=28 --faults=transfer --stories=slow-upload";
+    assert_found("progress-ignored", arguments, "a steady client is cut");
+}
+
+#[test]
 fn a_stale_read_is_found() {
     let arguments = "--seconds=8 --faults=lone-node --stories=user-histories";
     assert_found("stale-read", arguments, "Linearizable per user");

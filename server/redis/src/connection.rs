@@ -22,7 +22,7 @@ use std::{
 };
 
 use bytes::{BufMut as _, BytesMut};
-use switchboard_engine::{ValueKey, ValueKind};
+use switchboard_engine::{ValueKey, ValueKind, planted::PlantedBug};
 use switchboard_node::LocalReader;
 use switchboard_process::{
     budget::{Charge, ClientBudget, ClientTransfer, CutReason, IncomingRequest, TransferDirection},
@@ -61,6 +61,9 @@ const RESP_BUFFER_STEP_BYTES: usize = 16 << 10;
 const RESP_GATHER_BYTES: usize = 4 << 10;
 /// Maximum time that a reply waits for more replies of its pipeline.
 const RESP_GATHER_TIME: Duration = Duration::from_millis(20);
+
+/// A client counts as stalled although it moves.
+const PROGRESS_IGNORED: PlantedBug = PlantedBug("progress-ignored");
 
 pub(crate) trait ClientSocket: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -505,7 +508,8 @@ impl RespConnection {
         let waits_for_client = waits_for_command || !self.output.is_empty();
         let moved = waits_for_client.then(|| self.session.client.account.moved_bytes());
         let moved_before = std::mem::replace(&mut self.moved_at_check, moved);
-        if waits_for_client && moved == moved_before {
+        let has_moved = moved != moved_before && !PROGRESS_IGNORED.is_planted();
+        if waits_for_client && !has_moved {
             self.budget().pressure().count_cut(CutReason::Pause);
             return Err(io::ErrorKind::TimedOut.into());
         }

@@ -1,6 +1,5 @@
-//! The long stories. They run the clients and checkers of the fault campaign.
+//! The long stories that run the clients and checkers of the fault campaign.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -24,10 +23,6 @@ fn load_of(scene: Scene) -> ClientLoad {
     ClientLoad { seed: scene.world.seed, messages_per_second: MESSAGES_PER_SECOND }
 }
 
-fn have_faults_ended(scene: Scene) -> bool {
-    scene.world.timeline.have_faults_ended().load(Ordering::Relaxed)
-}
-
 /// Devices write to each other, and go offline and online. The ledger follows each message.
 pub(super) async fn run_device_traffic(scene: Scene) -> Result<()> {
     let traffic = DeviceTraffic::new(rand::random(), scene.world.journal.clone());
@@ -36,7 +31,7 @@ pub(super) async fn run_device_traffic(scene: Scene) -> Result<()> {
     };
     traffic.add_plain_users(start).await;
     let drain = async {
-        while !have_faults_ended(scene) {
+        while !scene.have_faults_ended() {
             sleep(END_CHECK_INTERVAL).await;
         }
         traffic.drain().await;
@@ -59,7 +54,7 @@ pub(super) async fn record_users(scene: Scene) -> Result<()> {
 pub(super) async fn record_values(scene: Scene) -> Result<()> {
     let world = scene.world;
     let mut number = 0;
-    while !have_faults_ended(scene) {
+    while !scene.have_faults_ended() {
         number += 1;
         let addresses = list_addresses(&world.cluster.nodes(), Port::Grpc);
         let redis = RedisAccess {

@@ -1,6 +1,7 @@
 //! What a story works with: its user, two apps, and the means to wait and to check.
 
 use std::fmt::Display;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use switchboard_campaign::checks::{Guarantee, PRESENCE_TIMEOUT};
@@ -39,6 +40,10 @@ impl Scene {
         let task =
             self.there.runtime.spawn(part(Self { here: self.there, there: self.here, ..self }));
         async { task.await.expect("a panic ends the run") }
+    }
+
+    pub(super) fn have_faults_ended(self) -> bool {
+        self.world.timeline.have_faults_ended().load(Ordering::Relaxed)
     }
 
     /// Records a check. `violation` says what is wrong if the guarantee is not kept.
