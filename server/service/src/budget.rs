@@ -65,10 +65,13 @@ pub enum BudgetShare {
     Replies,
     /// The replies to calls that other nodes have forwarded.
     Forwarded,
+    /// What slow gRPC requests need beyond the share for requests. They cannot wait, and each one that
+    /// is refused crosses its narrow link again.
+    SlowUploads,
 }
 
 /// The number of [`BudgetShare`]s.
-const SHARE_COUNT: usize = 3;
+const SHARE_COUNT: usize = 4;
 /// The position of the [`RequestShare`] in a [`PerShare`].
 const REQUEST_SHARE: usize = SHARE_COUNT;
 

@@ -58,7 +58,7 @@ pub const OUT_OF_SERVICE_RETRY_AFTER: Duration = Duration::from_millis(100);
 
 // The budget of all clients
 
-/// Each of the four shares has the budget divided by this number. A connection may take half of a share.
+/// Each share has the budget divided by this number. A connection may take half of a share.
 pub(crate) const BUDGET_SHARE_DIVISOR: usize = 5;
 /// Shares are counted in units of this size.
 pub(crate) const BUDGET_UNIT_BYTES: usize = 1 << 10;

@@ -127,7 +127,10 @@ impl Charge {
         let is_small = expected_bytes <= BUDGET_SMALL_BYTES;
         let has_small_room =
             is_small && (self.is_free(bytes) || self.try_take(BudgetShare::Small, bytes));
-        if !has_small_room && !self.try_take_for_request(bytes, expected_bytes, lane) {
+        let has_room = has_small_room
+            || self.try_take_for_request(bytes, expected_bytes, lane)
+            || (lane == RequestLane::Slow && self.try_take_for_slow_upload(bytes));
+        if !has_room {
             if is_small {
                 self.account.budget.pressure.note_wanted(BudgetShare::Small as usize);
             }
@@ -159,6 +162,11 @@ impl Charge {
         }
         self.set_request_bytes(own_bytes + bytes);
         true
+    }
+
+    /// The other shares may need this memory, so it is granted only while they leave it unused.
+    fn try_take_for_slow_upload(&mut self, bytes: usize) -> bool {
+        !self.account.budget.is_short() && self.try_take(BudgetShare::SlowUploads, bytes)
     }
 
     pub(super) fn request_bytes(&self) -> usize {
@@ -231,8 +239,8 @@ impl Charge {
     /// Returns a transfer if other calls may have to wait for this charge.
     #[must_use]
     pub fn begin_transfer(&self, direction: TransferDirection) -> Option<ClientTransfer> {
-        let [small, replies, forwarded] = self.units.map(|units| units > 0);
-        let shares = [small, replies, forwarded, self.request_bytes > 0];
+        let [small, replies, forwarded, slow_uploads] = self.units.map(|units| units > 0);
+        let shares = [small, replies, forwarded, slow_uploads, self.request_bytes > 0];
         shares.contains(&true).then(|| ClientTransfer::begin(&self.account, direction, shares))
     }
 

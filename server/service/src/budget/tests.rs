@@ -230,6 +230,30 @@ async fn a_fast_write_passes_slow_uploads_that_have_filled_the_share() {
     assert_eq!(budget.pressure().cuts(CutReason::Slow), 0);
 }
 
+/// Lets requests of 1 MiB that cannot wait arrive in turns. Returns those that are not refused.
+fn receive_in_turns(budget: &Arc<ClientBudget>, count: usize, lane: RequestLane) -> Vec<Charge> {
+    const PIECE: usize = 16 << 10;
+    let mut requests = Vec::from_iter((0..count).map(|_| Charge::new(&connect(budget).0, 0)));
+    for _ in 0..MIB / PIECE {
+        requests.retain_mut(|request| request.try_grow_request(PIECE, MIB, lane).is_ok());
+    }
+    requests
+}
+
+#[test]
+fn slow_requests_that_cannot_wait_use_idle_memory_before_they_are_refused() {
+    let budget = budget();
+    let slow = receive_in_turns(&budget, 8, RequestLane::Slow);
+    assert_eq!(slow.len(), 8);
+    assert!(take_for_request(&connect(&budget).0, 100_000).is_some());
+    drop(slow);
+    assert!(receive_in_turns(&budget, 20, RequestLane::Slow).len() <= 9);
+    assert!(receive_in_turns(&budget, 20, RequestLane::Fast).len() <= 6);
+
+    let _in_use = Charge::new(&connect(&budget).0, budget.bytes_max() / 3 * 2);
+    assert!(receive_in_turns(&budget, 8, RequestLane::Slow).len() <= 5);
+}
+
 #[tokio::test(start_paused = true)]
 async fn uploads_that_stall_in_a_full_share_are_cut_together() {
     let budget = enforced_budget();
