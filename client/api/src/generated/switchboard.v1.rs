@@ -11660,8 +11660,8 @@ pub struct PeerHello {
     pub format_oldest: u32,
     #[prost(uint32, tag = "8")]
     pub format_newest: u32,
-    /// The stream is for urgent messages. To find out whether it is reachable, a node counts the
-    /// streams from other nodes. It does not count urgent ones, because older nodes do not open them.
+    /// The stream is for urgent messages, or for large values. To find out whether it is reachable, a
+    /// node counts the streams from other nodes. It leaves these out, because older nodes do not open them.
     #[prost(bool, tag = "9")]
     pub urgent: bool,
     /// The caller is in another cell, and only forwards requests. `cluster_id` is that of the called node.
@@ -12863,8 +12863,8 @@ pub mod peer_service_client {
             client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Carries calls from one node to another. Answers may arrive in any order. The first message has
-        /// a hello. Each node opens three of these streams to each other node, each on a connection of its
-        /// own: for Raft's entries, for Raft's urgent messages, and for forwarded requests.
+        /// a hello. Each node opens four of these streams to each other node, each on a connection of its
+        /// own: for Raft's entries, for Raft's urgent messages, for forwarded requests, and for large values.
         pub async fn exchange(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::PeerCalls>,
@@ -12957,8 +12957,8 @@ pub mod peer_service_server {
             + std::marker::Send
             + 'static;
         /// Carries calls from one node to another. Answers may arrive in any order. The first message has
-        /// a hello. Each node opens three of these streams to each other node, each on a connection of its
-        /// own: for Raft's entries, for Raft's urgent messages, and for forwarded requests.
+        /// a hello. Each node opens four of these streams to each other node, each on a connection of its
+        /// own: for Raft's entries, for Raft's urgent messages, for forwarded requests, and for large values.
         async fn exchange(
             &self,
             request: tonic::Request<tonic::Streaming<super::PeerCalls>>,

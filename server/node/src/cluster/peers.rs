@@ -4,13 +4,15 @@
 //!  Raft groups ─▶ PeerNodes::call ──────────┬─ entries link ──▶ peer_calls.rs ─▶ Group::receive
 //!                                           ├─ urgent link ───▶ peer_calls.rs ─▶ Group::receive
 //!  Forwarder ───▶ PeerNodes::forward ───────┼─ requests link ─▶ peer_calls.rs ─▶ the table of rpcs
+//!                 PeerNodes::forward_sized ─┼─ bulk link ─────▶ peer_calls.rs ─▶ the table of rpcs
 //!                 PeerNodes::send_snapshot ─┴─ own connection ▶ snapshot.rs
 //! ```
-//! Each node keeps three connections to every other node, each with one stream. One is for Raft
-//! entries, one for Raft's heartbeats, votes and other urgent calls, and one for forwarded
-//! requests. So even on a slow network, a heartbeat never waits behind entries, a large request or
-//! a snapshot. A node sends only to nodes in its [membership](membership::Membership), and only if
-//! they still have the disk with which they joined.
+//! Each node keeps four connections to every other node, each with one stream. One is for Raft
+//! entries, one for Raft's heartbeats, votes and other urgent calls, one for forwarded requests, and
+//! one for forwarded reads and writes of large values. So even on a slow network, a heartbeat never
+//! waits behind entries, a large request or a snapshot, and small calls pass large values. A node
+//! sends only to nodes in its [membership](membership::Membership), and only if they still have the
+//! disk with which they joined.
 
 pub(crate) mod cells;
 pub(crate) mod claims;
@@ -59,6 +61,9 @@ use self::{
 };
 use crate::{errors, limits};
 
+/// A forwarded read or write of a value of this size takes the bulk link.
+const BULK_VALUE_BYTES_MIN: usize = 64 << 10;
+
 /// The other nodes of this node's cluster.
 pub struct PeerNodes {
     node_id: NodeId,
@@ -102,6 +107,7 @@ struct PeerLinks {
     entries: PeerLink,
     urgent: PeerLink,
     requests: PeerLink,
+    bulk: PeerLink,
 }
 
 impl PeerNodes {
@@ -235,6 +241,8 @@ impl PeerNodes {
                     entries: start(&target),
                     urgent: start(&urgent),
                     requests: start(&target),
+                    // Older nodes open no such link, so it must not be counted either.
+                    bulk: start(&urgent),
                     stop,
                 })
             });
@@ -335,9 +343,35 @@ impl PeerNodes {
         call: forwarded_call::Call,
         waited: Duration,
     ) -> impl Future<Output = Result<forwarded_answer::Answer, Status>> + use<> {
+        self.send_forwarded(to, call, waited, 0)
+    }
+
+    /// Like [`Self::forward_call`], for a call that has no order with others. `value_bytes` is the size
+    /// of the largest value that it writes or is expected to read.
+    pub(crate) fn forward_sized(
+        &self,
+        to: NodeId,
+        call: forwarded_call::Call,
+        value_bytes: usize,
+    ) -> impl Future<Output = Result<forwarded_answer::Answer, Status>> + use<> {
+        self.send_forwarded(to, call, Duration::ZERO, value_bytes)
+    }
+
+    fn send_forwarded(
+        &self,
+        to: NodeId,
+        call: forwarded_call::Call,
+        waited: Duration,
+        value_bytes: usize,
+    ) -> impl Future<Output = Result<forwarded_answer::Answer, Status>> + use<> {
         let waited_ms = u32::try_from(waited.as_millis()).unwrap_or(u32::MAX);
         let call = peer_call::Call::Forwarded(v1::ForwardedCall { call: Some(call), waited_ms });
-        let pending = self.with_request_link(to, |link| link.call(call));
+        let is_bulk = value_bytes >= BULK_VALUE_BYTES_MIN && !self.is_other_cell(to);
+        let bulk_links = if is_bulk { self.links(to) } else { None };
+        let pending = match bulk_links.filter(|links| links.bulk.is_open()) {
+            Some(links) => links.bulk.call(call).ok_or_else(|| errors::peer_unreachable(to)),
+            None => self.with_request_link(to, |link| link.call(call)),
+        };
         let is_to_cell = self.is_other_cell(to);
         async move {
             let pending = pending?;

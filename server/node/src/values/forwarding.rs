@@ -30,16 +30,18 @@ impl From<Status> for ValueCallError {
     }
 }
 
+/// `value_bytes` is the size of the largest value.
 pub(super) fn forward_writes(
     peers: &PeerNodes,
     node: NodeId,
     commands: &[Command],
+    value_bytes: usize,
 ) -> PendingResults<'static, ValueReply> {
     let count = commands.len();
     let Some(call) = encode_commands(commands) else {
         return Box::pin(ready(vec![Err(ValueCallError::Invalid); count]));
     };
-    let answer = peers.forward_call(node, call);
+    let answer = peers.forward_sized(node, call, value_bytes);
     Box::pin(async move {
         match answer.await {
             Ok(Answer::WriteValues(response) | Answer::WriteBatches(response))
@@ -84,11 +86,13 @@ fn decode_write_error(status: Status) -> ValueCallError {
     }
 }
 
+/// `value_bytes` is the expected size of the largest value.
 pub(super) fn forward_reads(
     peers: &PeerNodes,
     node: NodeId,
     keys: &[ValueKey],
     selection: &DataSelection,
+    value_bytes: usize,
 ) -> PendingResults<'static, Option<ValueView>> {
     let count = keys.len();
     let keys = keys.iter().map(wire::encode_key).collect();
@@ -99,10 +103,10 @@ pub(super) fn forward_reads(
         DataSelection::Nothing => request.without_data = true,
         DataSelection::Fields(names) => request.field_names.clone_from(names),
     }
-    let response = peers.forward(node, request);
+    let answer = peers.forward_sized(node, Call::GetValues(request), value_bytes);
     Box::pin(async move {
-        match response.await {
-            Ok(response) if response.results.len() == count => {
+        match answer.await {
+            Ok(Answer::GetValues(response)) if response.results.len() == count => {
                 response.results.into_iter().map(decode_read_result).collect()
             }
             Err(status) if status.code() != Code::Unavailable => vec![Err(status.into()); count],

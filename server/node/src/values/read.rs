@@ -28,6 +28,9 @@ use crate::{
     limits::VALUE_RESPONSE_BYTES,
 };
 
+/// A follower looks at this many keys of a read to guess the size of its values.
+const SAMPLED_KEYS_MAX: usize = 8;
+
 type ReadResult = ValueResult<Option<ValueView>>;
 /// A live value, with its replica and with that replica's current time.
 type FoundValue = (Arc<Group>, ValueInfo, u64);
@@ -53,7 +56,10 @@ impl LeaderCall for ReadCall<'_> {
     ) -> PendingResults<'_, Option<ValueView>> {
         let Self { values, selection } = *self;
         match (leader, selection, &keys[..]) {
-            (Some(node), ..) => forward_reads(&values.peers, node, &keys, selection),
+            (Some(node), ..) => {
+                let value_bytes = values.guess_largest_value(&keys, selection);
+                forward_reads(&values.peers, node, &keys, selection, value_bytes)
+            }
             (None, DataSelection::ForUpdate { conflicts }, [key]) => {
                 Box::pin(values.get_in_turn(key.clone(), *conflicts))
             }
@@ -119,6 +125,18 @@ impl NodeValues {
     pub async fn get_selected(&self, key: &ValueKey, selection: &DataSelection) -> ReadResult {
         let mut results = self.get_values(std::slice::from_ref(key), selection).await;
         results.pop().unwrap_or(Err(ValueCallError::NoLeader))
+    }
+
+    /// Asks this node's replicas, which may be behind. Returns 0 if it has none.
+    fn guess_largest_value(&self, keys: &[ValueKey], selection: &DataSelection) -> usize {
+        if matches!(selection, DataSelection::Nothing | DataSelection::Fields(_)) {
+            return 0;
+        }
+        let measure = |key| {
+            let replica = self.replicas.shard_for(self.replicas.route_value(key))?;
+            Some(replica.shard().find_value(key)?.size())
+        };
+        keys.iter().take(SAMPLED_KEYS_MAX).filter_map(measure).max().unwrap_or(0)
     }
 
     async fn get_in_turn(&self, key: ValueKey, conflicts: u32) -> Vec<ReadResult> {

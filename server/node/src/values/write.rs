@@ -61,7 +61,11 @@ impl LeaderCall for WriteCall<'_> {
         _: Duration,
     ) -> PendingResults<'_, ValueReply> {
         match leader {
-            Some(node) => forward_writes(&self.values.peers, node, &commands),
+            Some(node) => {
+                let writes = commands.iter().flat_map(Command::value_writes);
+                let value_bytes = writes.map(data_len).max().unwrap_or(0);
+                forward_writes(&self.values.peers, node, &commands, value_bytes)
+            }
             None => self.values.propose_writes(commands),
         }
     }

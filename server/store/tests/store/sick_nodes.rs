@@ -1,6 +1,7 @@
 //! One node of three is sick and keeps running, as its clients and its operator see it. The
 //! simulations have the sicknesses that need restarts, and limit the pauses of the SDK.
 
+mod forwarding;
 mod gateways;
 mod links;
 mod subscribers;

@@ -112,7 +112,7 @@ impl PeerNodes {
         self.inbound.report_missing(|| self.open_link_count(), report).await;
     }
 
-    /// The number of open links to other nodes, without the links for urgent calls. The other nodes
+    /// The number of open links to other nodes, without the urgent and the bulk links. The other nodes
     /// should have as many links to this node.
     ///
     /// Only accepted links count. A node that loads its data listens already, but calls nobody yet.

@@ -8,7 +8,7 @@ use switchboard_api::v1::{PeerCalls, PeerHello};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
-    sync::watch,
+    sync::{broadcast, watch},
 };
 
 /// As `cut_from`, cuts the connections of all nodes.
@@ -18,10 +18,14 @@ pub(super) const NO_NODE: u64 = u64::MAX;
 /// As `cut_from`, cuts the connections of clients. They stay open, as if their packets were dropped.
 pub(super) const ALL_CLIENTS: u64 = u64::MAX - 1;
 
+const OBSERVED_FRAMES_MAX: usize = 1 << 14;
+
 /// Forwards the connections to one node, except those of the node that is set.
 pub(super) struct NodeRelay {
     pub(super) address: SocketAddr,
     pub(super) cut_from: watch::Sender<u64>,
+    /// Each frame that a caller sends, with the address of its connection.
+    pub(super) frames: broadcast::Sender<(SocketAddr, Vec<u8>)>,
 }
 
 impl NodeRelay {
@@ -29,12 +33,14 @@ impl NodeRelay {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (cut_from, cut) = watch::channel(NO_NODE);
+        let frames = broadcast::Sender::new(OBSERVED_FRAMES_MAX);
+        let observers = frames.clone();
         tokio::spawn(async move {
             while let Ok((caller, _)) = listener.accept().await {
-                tokio::spawn(relay(caller, node, cut.clone()));
+                tokio::spawn(relay(caller, node, cut.clone(), observers.clone()));
             }
         });
-        Self { address, cut_from }
+        Self { address, cut_from, frames }
     }
 }
 
@@ -42,7 +48,9 @@ async fn relay(
     mut caller: TcpStream,
     node: SocketAddr,
     mut cut: watch::Receiver<u64>,
+    observers: broadcast::Sender<(SocketAddr, Vec<u8>)>,
 ) -> Option<()> {
+    let caller_address = caller.peer_addr().ok()?;
     let mut node = TcpStream::connect(node).await.ok()?;
     [&caller, &node].iter().try_for_each(|socket| socket.set_nodelay(true)).ok()?;
     let (mut from_caller, mut to_caller) = caller.split();
@@ -60,6 +68,8 @@ async fn relay(
             let len = u32::from_be_bytes([0, frame[0], frame[1], frame[2]]) as usize;
             frame.resize(FRAME_HEAD_BYTES + len, 0);
             from_caller.read_exact(&mut frame[FRAME_HEAD_BYTES..]).await.ok()?;
+            // Sending fails unless a test observes the frames.
+            let _ = observers.send((caller_address, frame.clone()));
             if frame[3] == DATA_FRAME && std::mem::take(&mut is_first_data) {
                 *caller_id.lock() =
                     Some(read_hello(&frame).map_or(CLIENT, |hello| hello.from_node_id));
