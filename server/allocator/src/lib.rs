@@ -6,6 +6,7 @@
 mod recent_blocks;
 
 use std::alloc::{GlobalAlloc, Layout};
+use std::ffi::{c_int, c_long};
 use std::hint::black_box;
 use std::time::Duration;
 use std::{io, thread};
@@ -31,16 +32,41 @@ const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 /// up to this much memory cannot afford that, and its data is too small to gain much from them.
 const SMALL_MACHINE_BYTES: u64 = 2 << 30;
 
-// SAFETY: the signature is that of `mimalloc.h`, and any thread may call the function at any time.
+/// Under large requests, the pages that a process frees within a second can take 100 MiB. A machine
+/// with up to this much memory gets them back after [`TINY_MACHINE_PURGE_DELAY_MS`].
+const TINY_MACHINE_BYTES: u64 = 512 << 20;
+const TINY_MACHINE_PURGE_DELAY_MS: c_long = 100;
+/// A thread keeps an empty page of each size for this many collections (`MI_RETIRE_CYCLES`).
+const RETIRED_PAGE_COLLECTIONS: usize = 16;
+/// `mi_option_purge_delay` of `mimalloc.h`.
+const PURGE_DELAY_OPTION: c_int = 15;
+
+// SAFETY: the signatures are those of `mimalloc.h`. Any thread may call `mi_collect` at any time.
 unsafe extern "C" {
     safe fn mi_collect(force: bool);
+    fn mi_option_set_default(option: c_int, value: c_long);
 }
 
 impl Allocator {
-    /// Turns transparent huge pages off for this process, if its machine or container is small.
+    /// Trades speed for memory, if the machine or container of this process is small. Call this before
+    /// any thread is started.
     pub fn fit_to_machine(memory_bytes: u64) {
         if memory_bytes <= SMALL_MACHINE_BYTES {
             disable_huge_pages();
+        }
+        if memory_bytes <= TINY_MACHINE_BYTES {
+            // SAFETY: this stores one word, and mimalloc works with its old and its new value.
+            unsafe { mi_option_set_default(PURGE_DELAY_OPTION, TINY_MACHINE_PURGE_DELAY_MS) };
+        }
+    }
+
+    /// Leaves the memory that this thread has freed to other threads. Otherwise it keeps megabytes for as
+    /// long as it sleeps. Does nothing in a program with another allocator.
+    pub fn trim_thread() {
+        recent_blocks::free_all();
+        // A forced collection would also purge all free pages of the process, which it soon needs again.
+        for _ in 0..RETIRED_PAGE_COLLECTIONS {
+            mi_collect(false);
         }
     }
 
@@ -63,7 +89,7 @@ impl Allocator {
 
 #[cfg(target_os = "linux")]
 fn disable_huge_pages() {
-    use std::ffi::{c_int, c_ulong};
+    use std::ffi::c_ulong;
 
     const PR_SET_THP_DISABLE: c_int = 41;
     const ON: c_ulong = 1;
@@ -180,7 +206,11 @@ mod tests {
 
     #[test]
     #[cfg(target_os = "linux")]
-    fn only_a_small_machine_turns_huge_pages_off() {
+    fn only_a_small_machine_turns_huge_pages_off_and_only_a_tiny_one_purges_early() {
+        // SAFETY: the signature is that of `mimalloc.h`, and the function checks its argument.
+        unsafe extern "C" {
+            safe fn mi_option_get(option: c_int) -> c_long;
+        }
         let read_setting = || {
             let status = std::fs::read_to_string("/proc/self/status").unwrap();
             status.lines().find_map(|line| Some(line.strip_prefix("THP_enabled:")?.trim() == "1"))
@@ -190,6 +220,11 @@ mod tests {
         assert_eq!(read_setting(), before);
         Allocator::fit_to_machine(SMALL_MACHINE_BYTES);
         assert_ne!(read_setting(), Some(true));
+
+        // The default shows that the number still stands for this option.
+        assert_eq!(mi_option_get(PURGE_DELAY_OPTION) as u128, PURGE_INTERVAL.as_millis());
+        Allocator::fit_to_machine(TINY_MACHINE_BYTES);
+        assert_eq!(mi_option_get(PURGE_DELAY_OPTION), TINY_MACHINE_PURGE_DELAY_MS);
     }
 
     #[test]

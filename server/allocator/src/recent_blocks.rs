@@ -50,10 +50,8 @@ impl RecentBlocks {
         self.tops[class].set(unsafe { block.cast::<*mut u8>().read_unaligned() });
         Some(block)
     }
-}
 
-impl Drop for RecentBlocks {
-    fn drop(&mut self) {
+    fn free_all(&self) {
         for class in 0..CLASSES {
             // SAFETY: `keep` got each block from mimalloc, and nobody else has it.
             std::iter::from_fn(|| self.pop(class))
@@ -86,4 +84,15 @@ pub(crate) unsafe fn keep(block: *mut u8, size: usize) -> bool {
         count < BLOCKS_MAX
     };
     RECENT.try_with(push).unwrap_or(false)
+}
+
+impl Drop for RecentBlocks {
+    fn drop(&mut self) {
+        self.free_all();
+    }
+}
+
+pub(crate) fn free_all() {
+    // This fails only while the thread ends, which frees them too.
+    let _ = RECENT.try_with(RecentBlocks::free_all);
 }

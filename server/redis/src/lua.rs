@@ -1,7 +1,8 @@
 //! Runs the Lua scripts of `EVAL`, within limits, and without a trace of one run in the next.
 
-pub(crate) mod budget;
+mod budget;
 mod conversion;
+pub(crate) mod cores;
 mod failure;
 mod interpreter;
 mod libraries;
@@ -13,8 +14,13 @@ mod tests;
 use std::time::Instant;
 
 use bytes::Bytes;
+use switchboard_allocator::Allocator;
 
-use self::{budget::RunLimits, interpreter::with_interpreter};
+use self::{
+    budget::RunLimits,
+    cores::SCRIPT_CORES,
+    interpreter::{drop_idle_interpreter, with_interpreter},
+};
 use crate::{RespError, RespReply, limits::BRIEF_SCRIPT_BYTES};
 
 /// The flags that Redis allows in the optional first line of a script, such as
@@ -114,6 +120,17 @@ impl LuaScript {
         }
         result.ok()
     }
+}
+
+/// Runs a step with scripts in turns with the other slow ones. Blocks the thread.
+pub(crate) fn run_in_turns<T>(step: impl FnOnce() -> T) -> T {
+    let _share = SCRIPT_CORES.take_share();
+    let result = step();
+    if !SCRIPT_CORES.may_keep_interpreter() {
+        drop_idle_interpreter();
+    }
+    Allocator::trim_thread();
+    result
 }
 
 /// Returns the Lua code of `source`. The line break stays, so that lines keep their numbers.

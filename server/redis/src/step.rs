@@ -17,6 +17,7 @@ use crate::{
     RespError, RespReply,
     keyspace::{Keyspace, ValueSource, name_key},
     limits::RESP_COMMAND_BYTES_MAX,
+    lua::run_in_turns,
     replies::ReplyWriter,
     results::RespResult,
 };
@@ -127,13 +128,10 @@ impl RespStep {
     /// Writes the notices and the reply to `out`, which is empty. Returns false if the step is
     /// refused, so that its writes have to be dropped.
     pub(crate) fn run(&self, keyspace: &mut Keyspace<'_>, out: &mut BytesMut) -> bool {
-        match self {
-            Self::Single(call) => call.run(keyspace, out),
-            Self::Transaction(transaction) => {
-                if let Err(error) = transaction.run(keyspace, out) {
-                    keyspace.refuse_step(error);
-                }
-            }
+        if keyspace.source.may_block() && self.has_script() {
+            run_in_turns(|| self.run_calls(keyspace, out));
+        } else {
+            self.run_calls(keyspace, out);
         }
         if let Some(error) = keyspace.refusal.take() {
             out.clear();
@@ -146,6 +144,17 @@ impl RespStep {
             out.extend_from_slice(&reply);
         }
         true
+    }
+
+    fn run_calls(&self, keyspace: &mut Keyspace<'_>, out: &mut BytesMut) {
+        match self {
+            Self::Single(call) => call.run(keyspace, out),
+            Self::Transaction(transaction) => {
+                if let Err(error) = transaction.run(keyspace, out) {
+                    keyspace.refuse_step(error);
+                }
+            }
+        }
     }
 }
 

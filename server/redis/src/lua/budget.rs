@@ -1,18 +1,14 @@
 //! Counts the steps, time and memory of one run. Also bounds what slow scripts together take of an
-//! event loop and of the cores.
+//! event loop.
 
 use std::{
-    cell::{Cell, RefCell},
-    sync::{
-        LazyLock,
-        atomic::{AtomicUsize, Ordering},
-    },
+    cell::Cell,
     time::{Duration, Instant},
 };
 
-use mlua::{Error, Result};
-use parking_lot::{FairMutex, FairMutexGuard};
+use mlua::{Error, Result, WeakLua};
 
+use super::cores::yield_core;
 use crate::{
     RespError,
     limits::{
@@ -22,8 +18,6 @@ use crate::{
     },
 };
 
-/// After this time, a slow script lets the others have its core.
-const SLOW_SCRIPT_SLICE: Duration = Duration::from_millis(2);
 /// The bytes that a library copies or searches in one step.
 const BYTES_PER_STEP: usize = 16;
 
@@ -66,16 +60,21 @@ pub(super) struct Budget {
     /// The count of steps at which the limits are checked next.
     next_check: Cell<usize>,
     exhausted: Cell<Option<StopReason>>,
+    /// The largest thing that the run has built outside the interpreter.
+    outside_bytes: Cell<usize>,
+    lua: WeakLua,
 }
 
 impl Budget {
-    pub(super) fn new(limits: RunLimits) -> Self {
+    pub(super) fn new(limits: RunLimits, lua: WeakLua) -> Self {
         Self {
             limits: Cell::new(limits),
             start: Cell::new(Instant::now()),
             steps: Cell::new(0),
             next_check: Cell::new(STEPS_PER_CHECK),
             exhausted: Cell::new(None),
+            outside_bytes: Cell::new(0),
+            lua,
         }
     }
 
@@ -83,6 +82,7 @@ impl Budget {
         self.limits.set(limits);
         self.start.set(Instant::now());
         self.steps.set(0);
+        self.outside_bytes.set(0);
         self.next_check.set(STEPS_PER_CHECK);
     }
 
@@ -101,7 +101,7 @@ impl Budget {
         let limits = self.limits.get();
         let now = Instant::now();
         let used = now - self.start.get();
-        if let Some(waited) = yield_core(now) {
+        if let Some(waited) = yield_core(now, || self.measure_memory()) {
             self.start.set(self.start.get() + waited);
         }
         if let Some(reason) = self.exhausted.get() {
@@ -116,8 +116,14 @@ impl Budget {
         }
     }
 
+    fn measure_memory(&self) -> usize {
+        let inside_bytes = self.lua.try_upgrade().map_or(0, |lua| lua.used_memory());
+        inside_bytes + self.outside_bytes.get()
+    }
+
     /// Fails if something of this size must not be built outside the interpreter.
     pub(super) fn check_size(&self, bytes: usize) -> Result<()> {
+        self.outside_bytes.set(self.outside_bytes.get().max(bytes));
         if bytes > self.limits.get().memory_bytes { Err(self.exhaust_memory()) } else { Ok(()) }
     }
 
@@ -157,52 +163,9 @@ impl Budget {
     }
 }
 
-/// A slow script runs only while it holds one of these. There is one for every second core.
-static CORES: LazyLock<Vec<FairMutex<()>>> = LazyLock::new(|| {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    (0..cores.div_ceil(2)).map(|_| FairMutex::new(())).collect()
-});
-
-struct HeldCore {
-    guard: FairMutexGuard<'static, ()>,
-    slice_ends_at: Instant,
-}
-
 thread_local! {
-    static HELD_CORE: RefCell<Option<HeldCore>> = const { RefCell::new(None) };
     /// When this loop will have made up for the runs that it has given up.
     static WASTE_ENDS_AT: Cell<Option<Instant>> = const { Cell::new(None) };
-}
-
-/// The turn of this thread on the cores for slow scripts. It ends when this is dropped.
-pub(crate) struct CoreShare(());
-
-impl CoreShare {
-    /// Blocks for the slices of the scripts that wait already.
-    pub(crate) fn take() -> Self {
-        static NEXT: AtomicUsize = AtomicUsize::new(0);
-        let wait = || CORES[NEXT.fetch_add(1, Ordering::Relaxed) % CORES.len()].lock();
-        let guard = CORES.iter().find_map(FairMutex::try_lock).unwrap_or_else(wait);
-        HELD_CORE.set(Some(HeldCore { guard, slice_ends_at: Instant::now() + SLOW_SCRIPT_SLICE }));
-        Self(())
-    }
-}
-
-impl Drop for CoreShare {
-    fn drop(&mut self) {
-        HELD_CORE.take();
-    }
-}
-
-/// Lets other slow scripts run if this one's slice has ended. Returns how long they have taken.
-pub(super) fn yield_core(now: Instant) -> Option<Duration> {
-    HELD_CORE.with_borrow_mut(|held| {
-        let core = held.as_mut().filter(|core| core.slice_ends_at <= now)?;
-        FairMutexGuard::bump(&mut core.guard);
-        let waited = now.elapsed();
-        core.slice_ends_at = now + waited + SLOW_SCRIPT_SLICE;
-        Some(waited)
-    })
 }
 
 /// Notes that a script ran for `duration` on this event loop, and was then aborted.

@@ -54,6 +54,10 @@ pub(super) fn with_interpreter<T>(
     result
 }
 
+pub(super) fn drop_idle_interpreter() {
+    IDLE_INTERPRETER.take();
+}
+
 pub(super) struct Interpreter {
     /// By digest.
     compiled: HashMap<String, Function>,
@@ -72,7 +76,7 @@ pub(super) struct Interpreter {
 impl Interpreter {
     fn new() -> mlua::Result<Box<Self>> {
         let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::new())?;
-        let run = Rc::new(RunState::new());
+        let run = Rc::new(RunState::new(&lua));
         let helpers = libraries::install(&lua, &run)?;
         let sandbox = lua.load(include_str!("sandbox.lua")).set_name(SANDBOX_CHUNK);
         let (environment, globals) = sandbox.call(helpers)?;

@@ -39,9 +39,9 @@ impl RunSettings {
 }
 
 impl RunState {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(lua: &Lua) -> Self {
         Self {
-            budget: Budget::new(RunLimits::DEFAULT),
+            budget: Budget::new(RunLimits::DEFAULT, lua.weak()),
             settings: RefCell::new(RunSettings::DEFAULT),
             failure: Cell::new(None),
         }

@@ -1,3 +1,4 @@
+mod cores;
 mod isolation;
 mod libraries;
 mod limits;

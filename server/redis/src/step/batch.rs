@@ -25,7 +25,7 @@ use crate::{
     RespError, RespReply,
     keyspace::{INTERRUPTED, Keyspace, ValueSource},
     limits::RESP_LARGE_BYTES,
-    lua::budget::CoreShare,
+    lua::cores::note_read_bytes,
     notices::Notice,
     replies::ReplyWriter,
     results::{CONTENDED, MEMORY_FULL, RespResult, expect_sorted_set},
@@ -116,7 +116,6 @@ impl StepBatch for RespBatch {
         reply: &mut BytesMut,
     ) {
         let step = &*self.steps[index];
-        let core = (values.context().may_block && step.has_script()).then(CoreShare::take);
         let mut source =
             ShardSource { values, time, step, placement: self.placement, used_bytes: 0 };
         // The executor passes a step with a longer reply back to the client's node.
@@ -125,7 +124,6 @@ impl StepBatch for RespBatch {
         let publications = keyspace.notices.iter().filter(|notice| notice.is_publication());
         let channels = Vec::from_iter(publications.map(|notice| notice.subject.clone()));
         let Keyspace { hits, misses, .. } = keyspace;
-        drop(core);
         if !channels.is_empty()
             && let Some(news) = self.news.get()
         {
@@ -286,6 +284,9 @@ impl ValueSource for ShardSource<'_, '_> {
             view.data = self.values.read_string(info).ok_or(INTERRUPTED)?;
         }
         self.used_bytes += view.data.len();
+        if self.may_block() {
+            note_read_bytes(view.data.len());
+        }
         Ok(Some(view))
     }
 

@@ -174,3 +174,25 @@ fn reads_of_many_sizes_take_little_memory() {
         assert!(used < 256 * MIB, "{} MiB", used / MIB);
     }
 }
+
+#[test]
+fn the_threads_of_slow_scripts_do_not_keep_what_their_scripts_have_freed() {
+    const SCRIPTS: usize = 60;
+    // Its strings are too large for the event loop. It ends within a few slices.
+    const SCRIPT: &str = "local kept = {('x'):rep(1e5)} for i = 2, 60 do kept[i] = kept[1] .. i end \
+                          for i = 1, 3e5 do end return 1";
+    let data = tempfile::tempdir().unwrap();
+    let flags = ["--single", "--shards", "4", "--listen-resp", "127.0.0.1:0"];
+    let mut store = start_store(1, data.path(), &flags, &[NO_HUGE_PAGES, NO_PURGE_DELAY]);
+    store.wait_ready().unwrap();
+    let before = resident_bytes(&store);
+    let mut pool = Vec::from_iter((0..SCRIPTS).map(|_| BlockingRespClient::connect(&store)));
+    for (number, client) in pool.iter_mut().enumerate() {
+        client.send(format!("EVAL \"{SCRIPT}\" 1 key-{number}\r\n"));
+    }
+    for client in &mut pool {
+        assert_eq!(client.read_line(), ":1");
+    }
+    let kept = resident_bytes(&store).saturating_sub(before);
+    assert!(kept < 96 * MIB, "{} MiB", kept / MIB);
+}

@@ -23,7 +23,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("switchboard-service", &["api", "transport"]),
     ("switchboard-process", &["api", "service", "transport"]),
     ("switchboard-node", &["api", "engine", "raft", "service", "transport", "wire"]),
-    ("switchboard-redis", &["api", "engine", "node", "process", "raft", "transport"]),
+    ("switchboard-redis", &["allocator", "api", "engine", "node", "process", "raft", "transport"]),
     ("switchboard-messaging", &["api", "engine", "node", "raft", "service", "transport", "wire"]),
     ("switchboard-http", &["api", "engine", "messaging", "node", "process", "transport", "wire"]),
     (
