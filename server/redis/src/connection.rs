@@ -21,7 +21,7 @@ use std::{
     time::Duration,
 };
 
-use bytes::{BufMut as _, BytesMut};
+use bytes::{BufMut, BytesMut};
 use switchboard_engine::{ValueKey, ValueKind, planted::PlantedBug};
 use switchboard_node::LocalReader;
 use switchboard_process::{
@@ -68,6 +68,21 @@ const PROGRESS_IGNORED: PlantedBug = PlantedBug("progress-ignored");
 pub(crate) trait ClientSocket: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> ClientSocket for T {}
+
+/// A client may close its sending side without the alert `close_notify` of TLS. That is a plain end
+/// too, because a command that was cut short is never executed.
+fn poll_input(
+    socket: &mut Box<dyn ClientSocket>,
+    context: &mut Context<'_>,
+    input: &mut impl BufMut,
+) -> Poll<io::Result<usize>> {
+    match poll_read_buf(Pin::new(socket), context, input) {
+        Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
+            Poll::Ready(Ok(0))
+        }
+        read => read,
+    }
+}
 
 struct RespConnection {
     socket: Box<dyn ClientSocket>,
@@ -377,7 +392,7 @@ impl RespConnection {
             Some(read) => read,
             None => {
                 let mut room = (&mut self.input).limit(bytes_max);
-                let read = ready!(poll_read_buf(Pin::new(&mut self.socket), context, &mut room))?;
+                let read = ready!(poll_input(&mut self.socket, context, &mut room))?;
                 self.output.note_input(read, self.session.client.account.budget());
                 read
             }
@@ -422,7 +437,7 @@ impl RespConnection {
     fn poll_dropping_input(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
         loop {
             buffers::reserve_input(&mut self.input);
-            let read = poll_read_buf(Pin::new(&mut self.socket), context, &mut self.input);
+            let read = poll_input(&mut self.socket, context, &mut self.input);
             self.input.clear();
             match ready!(read) {
                 Ok(0) => return Poll::Pending,
@@ -505,7 +520,9 @@ impl RespConnection {
         let is_in_command = !self.input.is_empty() || self.parser.is_in_command();
         let waits_for_command =
             is_in_command && self.pipeline.is_empty() && !self.incoming.is_waiting();
-        let waits_for_client = waits_for_command || !self.output.is_empty();
+        // TLS may still have replies that `output` has passed on.
+        let has_unsent_replies = !self.output.is_empty() || self.output.is_blocked();
+        let waits_for_client = waits_for_command || has_unsent_replies;
         let moved = waits_for_client.then(|| self.session.client.account.moved_bytes());
         let moved_before = std::mem::replace(&mut self.moved_at_check, moved);
         let has_moved = moved != moved_before && !PROGRESS_IGNORED.is_planted();

@@ -14,9 +14,8 @@ use std::{
 use bytes::{BufMut as _, BytesMut};
 use switchboard_process::budget::{Charge, ClientBudget, TransferDirection};
 use tokio::time::{Instant, Sleep, sleep};
-use tokio_util::io::poll_read_buf;
 
-use super::ClientSocket;
+use super::{ClientSocket, poll_input};
 use crate::{
     RespError,
     limits::{RESP_BACKLOG_BYTES_MAX, RESP_BACKLOG_TIMEOUT, RESP_BUFFER_BYTES, RESP_STALL_TIMEOUT},
@@ -109,7 +108,7 @@ impl Backlog {
         let open = self.pieces.pop_back_if(|piece| piece.len() < RESP_BUFFER_BYTES);
         let mut piece = open.unwrap_or_else(|| BytesMut::with_capacity(RESP_BUFFER_BYTES));
         let room = RESP_BUFFER_BYTES - piece.len();
-        let read = poll_read_buf(Pin::new(socket), context, &mut (&mut piece).limit(room));
+        let read = poll_input(socket, context, &mut (&mut piece).limit(room));
         if !piece.is_empty() {
             self.pieces.push_back(piece);
         }

@@ -7,6 +7,7 @@ use switchboard_api::rpc::{AnyMessage, WireCodec};
 use switchboard_api::v1::{self, ValueRef, ValueWrite, value_service_client::ValueServiceClient};
 use switchboard_harness::RespClient;
 use switchboard_process::budget::{Charge, ClientAccount};
+use switchboard_store::StoreConfig;
 use tempfile::TempDir;
 use tokio::net::{TcpListener, TcpStream};
 use tonic::{Code, transport::Channel};
@@ -34,9 +35,15 @@ pub(crate) struct SmallNode {
 impl SmallNode {
     /// Starts a node that has the large value `page`.
     pub(crate) async fn start() -> Self {
+        Self::start_with(|_| {}).await
+    }
+
+    pub(crate) async fn start_with(change: impl FnOnce(&mut StoreConfig)) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let container = Container::with_mib(NODE_MIB);
-        let store = container.start(config(dir.path())).await;
+        let mut config = config(dir.path());
+        change(&mut config);
+        let store = container.start(config).await;
         write_at(&store, put("page")).await;
         Self { store, _files: (dir, container) }
     }
@@ -200,5 +207,50 @@ async fn a_large_redis_command_is_not_read_while_it_has_no_room() {
     let count = budget.bytes_max() / VALUE_BYTES + 4;
     let set = async |_| RespClient::connect(&node.store).await.call_with(&words).await;
     assert_eq!(join_all((0..count).map(set)).await, vec!["OK"; count]);
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn subscriptions_and_watched_keys_are_refused_when_they_have_filled_their_memory() {
+    const NAME_BYTES: usize = 8_000;
+    let node = SmallNode::start().await;
+    let names_max = node.store.server.node().budget.bytes_max() / NAME_BYTES;
+    let mut greedy = RespClient::connect(&node.store).await;
+    let mut other = RespClient::connect(&node.store).await;
+    let mut fill = async |command: &str| {
+        for number in 0..names_max {
+            let reply = greedy.call(&format!("{command} {{page}}{number:0NAME_BYTES$}")).await;
+            if reply.starts_with('-') {
+                assert!(reply.starts_with("-OOM the subscriptions and watched keys"), "{reply}");
+                other.expect("SUBSCRIBE news => [subscribe news 1]\nRESET => RESET").await;
+                other.expect("WATCH page => OK\nUNWATCH => OK").await;
+                assert_eq!(greedy.call("RESET").await, "RESET");
+                return number;
+            }
+        }
+        panic!("`{command}` is never refused");
+    };
+    // Each round gets the room that the one before has had.
+    let accepted = fill("SUBSCRIBE").await;
+    assert!(accepted > names_max / 3, "{accepted}");
+    assert_eq!(fill("WATCH").await, accepted);
+    assert_eq!(fill("SUBSCRIBE").await, accepted);
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_small_node_caches_only_as_many_scripts_as_it_can_afford() {
+    const SCRIPT_BYTES: usize = 30_000;
+    let node = SmallNode::start().await;
+    let mut client = RespClient::connect(&node.store).await;
+    let digest =
+        client.call_with(&[b"EVAL", b"return redis.sha1hex(ARGV[1])", b"0", b"return 1"]).await;
+    assert_eq!(client.call_with(&[b"EVAL", b"return 1", b"0"]).await, "1");
+    assert_eq!(client.call(&format!("SCRIPT EXISTS {digest}")).await, "[1]");
+    for number in 0..node.store.server.node().budget.bytes_max() / 2 / SCRIPT_BYTES {
+        let source = format!("return 2 --{number:0SCRIPT_BYTES$}");
+        assert_eq!(client.call_with(&[b"EVAL", source.as_bytes(), b"0"]).await, "2");
+    }
+    assert_eq!(client.call(&format!("SCRIPT EXISTS {digest}")).await, "[0]");
     node.shutdown().await;
 }

@@ -15,6 +15,7 @@ use tokio::{
 };
 use tokio_rustls::{
     TlsConnector,
+    client::TlsStream,
     rustls::{
         ClientConfig, RootCertStore,
         pki_types::{CertificateDer, pem::PemObject as _},
@@ -36,6 +37,21 @@ async fn exchange(server: &StoreServer, input: &str) -> Vec<String> {
     let mut output = String::new();
     socket.read_to_string(&mut output).await.unwrap();
     output.lines().map(str::to_owned).collect()
+}
+
+pub(crate) async fn connect_over_tls(
+    server: &StoreServer,
+    authority: &CertificateAuthority,
+) -> BufReader<TlsStream<TcpStream>> {
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(authority.certificate()).unwrap()).unwrap();
+    let provider = tokio_rustls::rustls::crypto::aws_lc_rs::default_provider();
+    let builder = ClientConfig::builder_with_provider(provider.into());
+    let builder = builder.with_safe_default_protocol_versions().unwrap();
+    let tls = Arc::new(builder.with_root_certificates(roots).with_no_client_auth());
+    let resp = address(server, "store-resp");
+    let socket = TcpStream::connect(resp).await.unwrap();
+    BufReader::new(TlsConnector::from(tls).connect(resp.ip().into(), socket).await.unwrap())
 }
 
 fn set(key: &str, len: usize) -> String {
@@ -81,6 +97,20 @@ async fn a_pipeline_that_exceeds_the_buffers_of_the_sockets_is_answered() {
         exchange(&server, &[&*put, &"GET k\n".repeat(30), &put.repeat(30)].concat()).await;
     assert_eq!(replies.iter().filter(|line| line.len() == VALUE_BYTES_MAX).count(), 30);
     assert_eq!(replies.iter().filter(|line| *line == "+OK").count(), 31);
+    server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_long_pipeline_of_small_reads_may_be_written_before_any_reply_is_read() {
+    const READS: usize = 30_000;
+    const SESSION_BYTES: usize = 1_024;
+    let dir = tempfile::tempdir().unwrap();
+    let server = start(dir.path()).await.server;
+    let key = "k".repeat(400);
+    exchange(&server, &set(&key, SESSION_BYTES)).await;
+    let get = format!("*2\r\n$3\r\nGET\r\n${}\r\n{key}\r\n", key.len());
+    let replies = exchange(&server, &get.repeat(READS)).await;
+    assert_eq!(replies.iter().filter(|line| line.len() == SESSION_BYTES).count(), READS);
     server.shutdown().await;
 }
 
@@ -135,16 +165,7 @@ async fn a_client_logs_in_over_tls_and_loses_access_with_its_key() {
     let (shop, id) = create_back_end(&store, &["values"]).await;
     let (other, _) = create_back_end(&store, &["users:read"]).await;
 
-    let mut roots = RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_file(authority.certificate()).unwrap()).unwrap();
-    let provider = tokio_rustls::rustls::crypto::aws_lc_rs::default_provider();
-    let builder = ClientConfig::builder_with_provider(provider.into());
-    let builder = builder.with_safe_default_protocol_versions().unwrap();
-    let tls = Arc::new(builder.with_root_certificates(roots).with_no_client_auth());
-    let resp = address(&store.server, "store-resp");
-    let socket =
-        TlsConnector::from(tls).connect(resp.ip().into(), TcpStream::connect(resp).await.unwrap());
-    let mut socket = BufReader::new(socket.await.unwrap());
+    let mut socket = connect_over_tls(&store.server, &authority).await;
     let mut expect = async |command: &str, start: &str| {
         socket.write_all(format!("{command}\r\n").as_bytes()).await.unwrap();
         let mut reply = String::new();

@@ -5,9 +5,12 @@ use std::{net::SocketAddr, time::Duration};
 use futures::future::join_all;
 use switchboard_api::v1::{self, ValueRef, ValueWrite, value_service_client::ValueServiceClient};
 use switchboard_harness::RespClient;
-use switchboard_process::budget::{CLIENT_MEMORY_ALARM, CutReason};
+use switchboard_process::{
+    budget::{CLIENT_MEMORY_ALARM, CutReason},
+    tls::{CertificateAuthority, CertificateRole},
+};
 use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
     net::TcpStream,
     task::JoinSet,
     time::sleep,
@@ -17,7 +20,9 @@ use crate::{
     client_memory::{SmallNode, VALUE_BYTES, read, start_small_cluster, wait_for_empty_budget},
     harness::TestStore,
     http_api::{BackEnd, create_back_end, send_request},
+    resp::connect_over_tls,
     retries::wait_until,
+    roles::issue,
     values::write_at,
 };
 
@@ -55,9 +60,15 @@ async fn read_status(socket: &mut TcpStream) -> String {
     String::from_utf8_lossy(&line["HTTP/1.1 ".len()..]).into_owned()
 }
 
-async fn trickle(socket: &mut TcpStream, bytes: &[u8], piece: usize, pause: Duration) {
+async fn trickle(
+    socket: &mut (impl AsyncWrite + Unpin),
+    bytes: &[u8],
+    piece: usize,
+    pause: Duration,
+) {
     for piece in bytes.chunks(piece) {
         socket.write_all(piece).await.unwrap();
+        socket.flush().await.unwrap();
         sleep(pause).await;
     }
 }
@@ -311,5 +322,70 @@ async fn an_http_client_that_closes_its_sending_side_gets_its_answer() {
     let mut cut_short = send(back_end.store, format!("{head}{{").as_bytes()).await;
     cut_short.shutdown().await.unwrap();
     assert_eq!(read_status(&mut cut_short).await, "400");
+    node.shutdown().await;
+}
+
+async fn start_node_with_tls(authority: &CertificateAuthority) -> SmallNode {
+    let credentials = issue(authority, CertificateRole::Node);
+    SmallNode::start_with(|config| {
+        config.tls_resp_cert = credentials.cluster_cert;
+        config.tls_resp_key = credentials.cluster_key;
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn slow_clients_over_tls_wait_for_memory_and_are_not_cut() {
+    const ROUNDS: usize = 40;
+    const PIECE: usize = 20_000;
+    const PAUSE: Duration = Duration::from_millis(20);
+    let dir = tempfile::tempdir().unwrap();
+    let authority = CertificateAuthority::create(dir.path(), "CA", 1).unwrap();
+    let node = start_node_with_tls(&authority).await;
+    let uploads = join_all((0..25).map(async |_| {
+        let mut socket = connect_over_tls(&node.store.server, &authority).await;
+        trickle(&mut socket, &encode_set("session", VALUE_BYTES), PIECE, PAUSE).await;
+        let mut reply = [0; "+OK\r\n".len()];
+        socket.read_exact(&mut reply).await.unwrap();
+        assert_eq!(&reply, b"+OK\r\n");
+    }));
+    let pipelines = join_all((0..2).map(async |worker| {
+        let mut socket = connect_over_tls(&node.store.server, &authority).await;
+        let round = format!("INCR {{page}}:{worker}\r\nGET page\r\n");
+        trickle(&mut socket, round.repeat(ROUNDS).as_bytes(), PIECE, PAUSE).await;
+        for count in 1..=ROUNDS {
+            let head = format!(":{count}\r\n${VALUE_BYTES}\r\n");
+            let mut replies = vec![0; head.len() + VALUE_BYTES + "\r\n".len()];
+            socket.read_exact(&mut replies).await.unwrap();
+            assert!(replies.starts_with(head.as_bytes()), "round {count}");
+            sleep(PAUSE).await;
+        }
+    }));
+    tokio::join!(uploads, pipelines);
+    assert_no_cuts(&node.store);
+    node.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tls_client_that_closes_its_sending_side_gets_all_replies() {
+    const ROUNDS: usize = 20;
+    let dir = tempfile::tempdir().unwrap();
+    let authority = CertificateAuthority::create(dir.path(), "CA", 1).unwrap();
+    let node = start_node_with_tls(&authority).await;
+    for sends_alert in [true, false] {
+        let mut socket = connect_over_tls(&node.store.server, &authority).await;
+        let pipeline = format!("GET page\r\nINCR {{page}}:{sends_alert}\r\n").repeat(ROUNDS);
+        socket.write_all(format!("{pipeline}DEL page").as_bytes()).await.unwrap();
+        socket.flush().await.unwrap();
+        if sends_alert {
+            socket.shutdown().await.unwrap();
+        } else {
+            let (plain, _) = socket.get_mut().get_mut();
+            plain.shutdown().await.unwrap();
+        }
+        let mut replies = String::new();
+        socket.read_to_string(&mut replies).await.unwrap();
+        assert!(replies.ends_with(&format!("x\r\n:{ROUNDS}\r\n")), "alert: {sends_alert}");
+    }
     node.shutdown().await;
 }
