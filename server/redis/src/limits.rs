@@ -58,6 +58,8 @@ pub(crate) const RESP_RUNNING_SCRIPTS_MAX: usize = 32;
 /// The total length of a node's loaded scripts, and separately of those of `EVAL`. Above it, a load
 /// is refused, and `EVAL` forgets the scripts that were not used for longest.
 pub(crate) const RESP_SCRIPT_BYTES_MAX: usize = 64 << 20;
+/// On a small node, that length is at most the memory of clients divided by this number.
+pub(crate) const RESP_SCRIPT_MEMORY_DIVISOR: usize = 4;
 /// A connection is not read while this many of its commands wait for their replies.
 pub(crate) const RESP_QUEUE_ENTRIES_MAX: usize = 4_096;
 /// A connection is not read while its waiting commands have this many bytes.
@@ -68,6 +70,8 @@ pub(crate) const RESP_QUEUE_ENTRIES_KEPT: usize = 64;
 pub(crate) const RESP_REQUEST_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of keys that a connection watches.
 pub(crate) const RESP_WATCHED_KEYS_MAX: usize = 16_384;
+/// Subscriptions and watched keys take at most the memory of clients divided by this number.
+pub(crate) const RESP_NAME_MEMORY_DIVISOR: usize = 2;
 /// The time for a TLS handshake, and then for the login.
 pub(crate) const RESP_LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// A client that moves no byte of its command or its replies is closed after once to twice this time.

@@ -2,6 +2,7 @@
 
 pub(crate) mod channels;
 pub(crate) mod clients;
+pub(crate) mod name_room;
 pub(crate) mod passwords;
 pub(crate) mod stats;
 
@@ -27,6 +28,7 @@ use tokio::sync::Semaphore;
 use self::{
     channels::{Channels, NameKind},
     clients::ClientTable,
+    name_room::NameRoom,
     passwords::RespPasswords,
     script_cache::ScriptCache,
     stats::CommandStats,
@@ -34,7 +36,10 @@ use self::{
 use crate::{
     RespReply,
     keyspace::NAMESPACES,
-    limits::{RESP_COMMAND_BYTES_MAX, RESP_RUNNING_SCRIPTS_MAX},
+    limits::{
+        RESP_COMMAND_BYTES_MAX, RESP_NAME_MEMORY_DIVISOR, RESP_RUNNING_SCRIPTS_MAX,
+        RESP_SCRIPT_BYTES_MAX, RESP_SCRIPT_MEMORY_DIVISOR,
+    },
     notices::Notice,
     replies::encode_reply,
 };
@@ -64,6 +69,7 @@ pub(crate) struct RespServer {
     /// The account that is charged for publications, and for long replies while they are built.
     pub(crate) shared_account: Arc<ClientAccount>,
     pub(crate) channels: Arc<Channels>,
+    pub(crate) name_room: NameRoom,
     pub(crate) order: StepOrder,
     pub(crate) scripts: Arc<ScriptCache>,
     pub(crate) script_threads: Arc<Semaphore>,
@@ -129,7 +135,9 @@ impl RespServer {
         let shared_account = ClientAccount::open_lasting(&store.budget);
         let channels = Arc::new(Channels::new(shared_account.clone()));
         let clients = ClientTable::new(store.budget.clone());
-        let scripts = Arc::new(ScriptCache::new());
+        let name_room = NameRoom::new(store.budget.bytes_max() / RESP_NAME_MEMORY_DIVISOR);
+        let script_bytes_max = store.budget.bytes_max() / RESP_SCRIPT_MEMORY_DIVISOR;
+        let scripts = Arc::new(ScriptCache::new(script_bytes_max.min(RESP_SCRIPT_BYTES_MAX)));
         let listener = NewsListener { channels: channels.clone(), scripts: scripts.clone() };
         store.client_news.set_port(Box::new(listener));
         Arc::new(Self {
@@ -142,6 +150,7 @@ impl RespServer {
             clients,
             shared_account,
             channels,
+            name_room,
             order,
             scripts,
             script_threads: Arc::new(Semaphore::new(RESP_RUNNING_SCRIPTS_MAX)),

@@ -17,7 +17,8 @@ use crate::{
     replies::{encode_error, name_fields, parse_number, quote},
     results::RespResult,
     server::{
-        REDIS_VERSION, RespServer, channels::Subscriber, clients::ClientEntry, stats::CommandId,
+        REDIS_VERSION, RespServer, channels::Subscriber, clients::ClientEntry,
+        name_room::NameCharge, stats::CommandId,
     },
     step::{
         RespStep, ValueStamp,
@@ -108,7 +109,12 @@ impl QueuedCommands {
 }
 
 /// What `WATCH` has seen, or why it has failed. The commands of one connection take the lock in turn.
-pub(crate) type WatchedKeys = Arc<Mutex<RespResult<BTreeMap<ValueKey, ValueStamp>>>>;
+pub(crate) type WatchedKeys = Arc<Mutex<RespResult<Option<WatchedStamps>>>>;
+
+pub(crate) struct WatchedStamps {
+    pub(crate) by_key: BTreeMap<ValueKey, ValueStamp>,
+    pub(crate) name_charge: NameCharge,
+}
 
 impl RespSession {
     pub(crate) fn new(

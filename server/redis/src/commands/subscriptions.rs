@@ -96,10 +96,16 @@ pub(super) fn subscribe(
         let limit = format!("ERR a connection has at most {RESP_SUBSCRIPTIONS_MAX} subscriptions");
         return Err(RespError::new(limit));
     }
-    let RespSession { subscriber, plan, client, stop, .. } = session;
-
-    let create = || Box::new(Subscriber::new(client, plan.server.channels.clone(), stop.clone()));
-    let subscriber = subscriber.get_or_insert_with(create);
+    let RespSession { subscriber: slot, plan, client, stop, .. } = session;
+    let create = || {
+        let name_charge = plan.server.name_room.open_charge();
+        Box::new(Subscriber::new(client, plan.server.channels.clone(), name_charge, stop.clone()))
+    };
+    let subscriber = slot.get_or_insert_with(create);
+    if let Err(error) = subscriber.reserve(kind, names) {
+        slot.take_if(|it| it.count() == 0);
+        return Err(error);
+    }
     for name in names {
         subscriber.add(kind, name);
         let reply = confirm(command, Some(name.clone()), subscriber.count_like(kind));

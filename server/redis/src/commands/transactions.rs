@@ -20,7 +20,7 @@ use crate::{
     replies::{encode_error, split_array, take_line},
     results::{RespResult, WHOLE_DATABASE, refuse_several_keys},
     server::RespServer,
-    session::{QueuedCommands, RespSession, WatchedKeys},
+    session::{QueuedCommands, RespSession, WatchedKeys, WatchedStamps},
     step::{
         RespStep, Transaction, ValueStamp,
         call::{CallTarget, DataCommand, StepCall},
@@ -50,8 +50,7 @@ pub(super) fn watch(session: &mut RespSession, keys: &[Bytes]) -> RespResult<()>
         return Err(RespError::new("ERR WATCH inside MULTI is not allowed"));
     }
     let keys: RespResult<Vec<ValueKey>> = keys.iter().map(|key| session.plan.key(key)).collect();
-    let watched =
-        session.watched.get_or_insert_with(|| Arc::new(Mutex::new(Ok(BTreeMap::new())))).clone();
+    let watched = session.watched.get_or_insert_with(|| Arc::new(Mutex::new(Ok(None)))).clone();
     let server = session.plan.server.clone();
     let database = session.plan.database;
     session.plan.run(Box::pin(async move {
@@ -59,21 +58,26 @@ pub(super) fn watch(session: &mut RespSession, keys: &[Bytes]) -> RespResult<()>
         let after = async { add_stamps(&server, database, before?, keys?).await }.await;
         let reply = after.as_ref().map(|_| RespReply::OK).map_err(Clone::clone);
         // A client that ignores a refusal must not get a transaction that nothing guards.
-        *watched.lock() = after;
+        *watched.lock() = after.map(Some);
         reply
     }))
 }
 
-fn take_stamps(watched: &WatchedKeys) -> RespResult<BTreeMap<ValueKey, ValueStamp>> {
-    std::mem::replace(&mut watched.lock(), Ok(BTreeMap::new()))
+fn take_stamps(watched: &WatchedKeys) -> RespResult<Option<WatchedStamps>> {
+    std::mem::replace(&mut watched.lock(), Ok(None))
 }
 
 async fn add_stamps(
     server: &Arc<RespServer>,
     database: u8,
-    mut stamps: BTreeMap<ValueKey, ValueStamp>,
+    earlier: Option<WatchedStamps>,
     mut keys: Vec<ValueKey>,
-) -> RespResult<BTreeMap<ValueKey, ValueStamp>> {
+) -> RespResult<WatchedStamps> {
+    let mut watched = earlier.unwrap_or_else(|| WatchedStamps {
+        by_key: BTreeMap::new(),
+        name_charge: server.name_room.open_charge(),
+    });
+    let stamps = &mut watched.by_key;
     keys.sort_unstable();
     keys.dedup();
     keys.retain(|key| !stamps.contains_key(key));
@@ -87,6 +91,7 @@ async fn add_stamps(
     if !placement.can_join(stamps.keys().take(1).chain(&keys).map(ValueKey::key)) {
         return Err(refuse_several_keys(placement));
     }
+    watched.name_charge.try_add(keys.iter().map(ValueKey::key))?;
     for keys in keys.chunks(RESP_KEYS_PER_READ_MAX) {
         for (value, key) in
             values.get_values(keys, &DataSelection::Nothing).await.into_iter().zip(keys)
@@ -98,7 +103,7 @@ async fn add_stamps(
             stamps.insert(key.clone(), stamp);
         }
     }
-    Ok(stamps)
+    Ok(watched)
 }
 
 async fn mark_absence(server: &Arc<RespServer>, database: u8, key: &ValueKey) -> u64 {
@@ -173,8 +178,8 @@ async fn run_mixed(
     watched: Option<WatchedKeys>,
     is_resp3: bool,
 ) -> RespResult<Bytes> {
-    let stamps = watched.as_ref().map(take_stamps).transpose()?;
-    let mut watched = Vec::from_iter(stamps.into_iter().flatten());
+    let stamps = watched.as_ref().map_or(Ok(None), take_stamps)?;
+    let mut watched = stamps.map_or_else(Vec::new, |stamps| Vec::from_iter(stamps.by_key));
     let is_divided = work.iter().any(uses_database);
     if is_divided && !watched.is_empty() {
         return Err(WHOLE_DATABASE);

@@ -19,8 +19,8 @@ use switchboard_process::budget::{Charge, ClientAccount};
 use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::clients::ClientEntry;
-use crate::{RespReply, glob, limits::RESP_PUBLICATION_BYTES_MAX};
+use super::{clients::ClientEntry, name_room::NameCharge};
+use crate::{RespReply, glob, limits::RESP_PUBLICATION_BYTES_MAX, results::RespResult};
 
 /// All channels for the events of keys begin with this.
 pub(crate) const KEY_EVENT_PREFIX: &[u8] = b"__key";
@@ -201,6 +201,7 @@ pub(crate) struct Subscriber {
     channels: Arc<Channels>,
     /// By [`NameKind`].
     names: [BTreeSet<Bytes>; NameKind::ALL.len()],
+    name_charge: NameCharge,
     inbox: Arc<Inbox>,
     deliveries: mpsc::UnboundedReceiver<Delivery>,
     pub(crate) key_events: Option<Arc<KeyEventTask>>,
@@ -211,6 +212,7 @@ impl Subscriber {
     pub(crate) fn new(
         client: &ClientEntry,
         channels: Arc<Channels>,
+        name_charge: NameCharge,
         close_connection: CancellationToken,
     ) -> Self {
         let (queue, deliveries) = mpsc::unbounded_channel();
@@ -219,7 +221,16 @@ impl Subscriber {
         let created_at = Instant::now();
         let inbox = Arc::new(Inbox { queue, account, close_connection, created_at });
         let lag = WatcherLag::default();
-        Self { id, channels, names: Default::default(), inbox, deliveries, key_events: None, lag }
+        Self {
+            id,
+            channels,
+            names: Default::default(),
+            name_charge,
+            inbox,
+            deliveries,
+            key_events: None,
+            lag,
+        }
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -244,6 +255,13 @@ impl Subscriber {
         self.names[kind as usize].iter().cloned().collect()
     }
 
+    /// Takes the room for the new ones among `names`. The caller has to add each of them.
+    pub(crate) fn reserve(&mut self, kind: NameKind, names: &[Bytes]) -> RespResult<()> {
+        let known = &self.names[kind as usize];
+        let new_names = BTreeSet::from_iter(names.iter().filter(|name| !known.contains(*name)));
+        self.name_charge.try_add(new_names.into_iter().map(|name| &name[..]))
+    }
+
     pub(crate) fn add(&mut self, kind: NameKind, name: &[u8]) {
         let name = Bytes::copy_from_slice(name);
         self.names[kind as usize].insert(name.clone());
@@ -252,7 +270,9 @@ impl Subscriber {
     }
 
     pub(crate) fn remove(&mut self, kind: NameKind, name: &[u8]) {
-        self.names[kind as usize].remove(name);
+        if self.names[kind as usize].remove(name) {
+            self.name_charge.remove(name);
+        }
         let table = &mut self.channels.tables.write()[kind as usize];
         if let Some(inboxes) = table.get_mut(name) {
             inboxes.remove(&self.id);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use lru::LruCache;
 use parking_lot::Mutex;
 
-use crate::{LuaScript, RespError, limits::RESP_SCRIPT_BYTES_MAX, results::RespResult};
+use crate::{LuaScript, RespError, results::RespResult};
 
 /// What a script takes beside its source.
 const OVERHEAD_BYTES: usize = 256;
@@ -31,8 +31,8 @@ struct ScriptSet {
 }
 
 impl ScriptCache {
-    pub(crate) fn new() -> Self {
-        Self { known: Mutex::default(), bytes_max: RESP_SCRIPT_BYTES_MAX }
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        Self { known: Mutex::default(), bytes_max }
     }
 
     /// Keeps a script of `EVAL` until others need its room. A loaded script stays loaded.
@@ -144,7 +144,7 @@ mod tests {
 
     /// Has room for two scripts of one byte of each kind.
     fn new_small_cache() -> ScriptCache {
-        ScriptCache { bytes_max: 2 * (OVERHEAD_BYTES + 1), ..ScriptCache::new() }
+        ScriptCache::new(2 * (OVERHEAD_BYTES + 1))
     }
 
     fn list_known(cache: &ScriptCache) -> String {
