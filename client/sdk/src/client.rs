@@ -2,8 +2,10 @@
 //! family of calls.
 
 mod cells;
-mod messaging;
+mod mailboxes;
 mod operators;
+mod sessions;
+mod users;
 mod values;
 
 use std::{sync::Arc, time::Duration};
@@ -26,7 +28,7 @@ use crate::{
     value_backend::RemoteBackend, watch::GatewayWatches,
 };
 
-pub use self::messaging::LocatedUsers;
+pub use self::sessions::LocatedUsers;
 
 /// A client of the store. Cheap to clone; its background tasks end with the last clone. They run on the
 /// runtime that has created the client. After the end of that runtime, calls fail.
