@@ -135,12 +135,14 @@ fn build_shard_entry() -> Vec<u8> {
     let push_token = Bytes::from_static(b"token");
     push(Command::ForgetPushToken(ForgetPushToken { device: device.clone(), push_token }));
     let Command::Claim(claim) = claim(&device, 301, b"") else { unreachable!() };
-    push(Command::ClaimWithToken(ClaimWithToken { claim, token_issued_at_ms: 1 << 40 }));
+    let login = Command::ClaimWithToken(ClaimWithToken { claim, token_issued_at_ms: 1 << 40 });
+    push(login.clone());
     push(Command::Revoke(Revoke { device: device.clone() }));
     let erase = Command::Erase(Erase { user: device.user.clone() });
     let mark_id = MarkId::of_call(&[7; 16], &erase, 0);
     push(erase.clone());
     push(erase.clone().with_mark(mark_id));
+    push(login.with_dated_mark(mark_id, 1 << 41));
     push(erase.answered_with(mark_id, CommandStatus::Fenced));
     push(Command::CancelClaim(CancelClaim::new(device.clone(), 1, 2, 3)));
     let sweep = Sweep { gateway_id: 1, up_to_incarnation: 2, cursor: 3, sessions_max: 4 };

@@ -56,7 +56,7 @@ impl MarkId {
         Self::of_connection(&claim.device, claim.gateway_id, claim.incarnation, claim.connection_id)
     }
 
-    fn of_connection(
+    pub(crate) fn of_connection(
         device: &DeviceId,
         gateway_id: u32,
         incarnation: u64,
@@ -92,6 +92,8 @@ pub struct MarkedCommand {
     /// The status with which the leader has answered the call by itself. The command then does not
     /// run, but its mark keeps every other attempt from running.
     pub answer: Option<CommandStatus>,
+    /// For a claim: the Unix time in milliseconds at which its client has made it. Otherwise 0.
+    pub called_at_ms: u64,
 }
 
 impl MarkedCommand {
@@ -118,7 +120,8 @@ impl MarkedCommand {
 
     pub(super) fn encoded_len(&self) -> usize {
         let answer_len = if self.answer.is_some() { 2 } else { 1 };
-        self.id.0.len() + answer_len + self.command.encoded_len()
+        let time_len = if self.command.claim().is_some() { 8 } else { 0 };
+        self.id.0.len() + answer_len + self.command.encoded_len() + time_len
     }
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
@@ -128,6 +131,9 @@ impl MarkedCommand {
             out.put_u8(status.to_u8());
         }
         self.command.encode(out);
+        if self.command.claim().is_some() {
+            out.put_u64_le(self.called_at_ms);
+        }
     }
 
     pub(super) fn decode(
@@ -142,7 +148,9 @@ impl MarkedCommand {
             return Err(DecodeError::Tag { what: "marked command", tag: MARKED_TAG, at });
         }
         let decoded = Command::decode(reader)?;
-        Ok((Self { id, command: Box::new(decoded.command), answer }, decoded.record))
+        let command = Box::new(decoded.command);
+        let called_at_ms = if command.claim().is_some() { reader.u64()? } else { 0 };
+        Ok((Self { id, command, answer, called_at_ms }, decoded.record))
     }
 }
 
@@ -150,13 +158,20 @@ impl Command {
     /// Makes this command take effect at most once.
     #[must_use]
     pub fn with_mark(self, id: MarkId) -> Self {
-        Self::Marked(MarkedCommand { id, command: Box::new(self), answer: None })
+        self.with_dated_mark(id, 0)
+    }
+
+    /// Like [`Self::with_mark`], for a claim. Its mark also keeps the time of the call.
+    #[must_use]
+    pub fn with_dated_mark(self, id: MarkId, called_at_ms: u64) -> Self {
+        Self::Marked(MarkedCommand { id, command: Box::new(self), answer: None, called_at_ms })
     }
 
     /// Only leaves the mark of this command, with `status` as its result.
     #[must_use]
     pub fn answered_with(self, id: MarkId, status: CommandStatus) -> Self {
-        Self::Marked(MarkedCommand { id, command: Box::new(self), answer: Some(status) })
+        let command = Box::new(self);
+        Self::Marked(MarkedCommand { id, command, answer: Some(status), called_at_ms: 0 })
     }
 
     /// The command inside a [`Command::Marked`]. Any other command returns itself.

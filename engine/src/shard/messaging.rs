@@ -199,6 +199,13 @@ impl Shard {
         self.state().answer_marked_claim(claim)
     }
 
+    /// The Unix time in milliseconds at which the client has made the claim of `session`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn claim_time_ms(&self, device: &DeviceId, session: &SessionRecord) -> u64 {
+        self.state().claim_time_ms(device, session)
+    }
+
     /// The status with which a marked call has ended. `None` if the id has no mark.
     #[doc(hidden)]
     #[must_use]

@@ -8,7 +8,7 @@
 
 use super::{ApplyContext, ReplicatedState, marks::Mark};
 use crate::{
-    ALL_DEVICES, DeviceId,
+    ALL_DEVICES, DeviceId, SessionRecord,
     command::{CancelClaim, Claim, Command, MarkId, MarkedCommand, Release},
     planted,
     reply::{ClaimReply, CommandStatus, ReleaseReply, Reply},
@@ -44,7 +44,9 @@ impl ReplicatedState {
         };
         // After these two the caller tries again, and that attempt must run.
         if !matches!(reply.status(), CommandStatus::Overloaded | CommandStatus::Unavailable) {
-            self.leave_mark(context, marked.id, reply.status(), numbers_of(&reply));
+            let is_claim = command.claim().is_some();
+            let numbers = if is_claim { [marked.called_at_ms, 0] } else { numbers_of(&reply) };
+            self.leave_mark(context, marked.id, reply.status(), numbers);
         }
         reply
     }
@@ -109,6 +111,15 @@ impl ReplicatedState {
         }
         let mark = self.find_mark(MarkId::of_claim(claim)?)?;
         Some(self.rebuild_claim_reply(claim, mark))
+    }
+
+    /// When the client has made the claim of `session`. A delayed claim may be committed much later.
+    pub(crate) fn claim_time_ms(&self, device: &DeviceId, session: &SessionRecord) -> u64 {
+        let SessionRecord { gateway_id, incarnation, connection_id, .. } = *session;
+        let id = MarkId::of_connection(device, gateway_id, incarnation, connection_id);
+        let mark = id.and_then(|id| self.find_mark(id));
+        let called_at_ms = mark.map_or(0, |mark| mark.numbers[0]);
+        if called_at_ms > 0 { called_at_ms } else { session.connected_at_ms }
     }
 
     fn rebuild_claim_reply(&self, claim: &Claim, mark: Mark) -> ClaimReply {

@@ -63,7 +63,8 @@ fn any_attempt(random: &mut Random) -> Command {
         Some(id) => id,
         None => MarkId::of_call(&[random.below(2) as u8], &command, 0),
     };
-    let marked = command.clone().with_mark(id);
+    let called_at_ms = if command.claim().is_some() { connection_id } else { 0 };
+    let marked = command.clone().with_dated_mark(id, called_at_ms);
     if marked.check().is_ok() && !random.one_in(3) { marked } else { command }
 }
 

@@ -55,6 +55,8 @@ struct ClaimInFlight {
     token_issued_at_ms: u64,
     /// For how long the client has waited; 0 unless it has repeated or delayed the claim.
     waited_ms: u32,
+    /// When the client has made the claim, in Unix milliseconds.
+    called_at_ms: u64,
     /// `Some` if the claim has to leave a mark.
     mark: Option<MarkId>,
     /// Why the push token is not stored; empty if it is.
@@ -148,6 +150,7 @@ impl Sessions {
             },
             token_issued_at_ms: item.token_issued_at_ms,
             waited_ms: item.waited_ms,
+            called_at_ms: 0,
             mark: None,
             push_token_error,
             fingerprints: ClaimFingerprints::default(),
@@ -225,14 +228,19 @@ impl Sessions {
                 if has_marks && !waited.is_zero() && !REPEATED_CLAIM_UNMARKED.is_planted() {
                     item.mark = MarkId::of_claim(&item.claim);
                 }
+                item.called_at_ms = now_ms.saturating_sub(waited.as_millis() as u64);
                 let session = sessions[*position];
                 if let Some(stage) = item.recognize_repeat(shard.replica.shard(), session) {
                     item.stage = stage;
                     continue;
                 }
-                let called_at_ms = now_ms.saturating_sub(waited.as_millis() as u64);
-                let decision =
-                    recent.decide(item.fingerprints, session, called_at_ms, !waited.is_zero());
+                let is_held = !waited.is_zero();
+                let login = if is_held {
+                    date_by_claim(shard.replica.shard(), &item.claim.device, session)
+                } else {
+                    None
+                };
+                let decision = recent.decide(item.fingerprints, login, item.called_at_ms, is_held);
                 item.stage = match decision {
                     ClaimDecision::Propose => ClaimStage::Admitted,
                     ClaimDecision::Pending => ClaimStage::Unanswered,
@@ -339,7 +347,7 @@ impl ClaimInFlight {
             Command::Claim(claim)
         };
         match self.mark {
-            Some(id) => command.with_mark(id),
+            Some(id) => command.with_dated_mark(id, self.called_at_ms),
             None => command,
         }
     }
@@ -406,6 +414,17 @@ fn read_sessions(claims: &[ClaimInFlight], led: &[ShardItems]) -> Vec<Option<Ses
         });
     }
     sessions
+}
+
+/// Gives `session` the time at which its claim was made, in place of the time of its commit.
+fn date_by_claim(
+    shard: &Shard,
+    device: &DeviceId,
+    session: Option<SessionRecord>,
+) -> Option<SessionRecord> {
+    let mut session = session?;
+    session.connected_at_ms = shard.claim_time_ms(device, &session);
+    Some(session)
 }
 
 /// Adds what the device has to know of its keys, its mailbox and its budgets.

@@ -6,9 +6,9 @@
 //! | waits for its commit | UNAVAILABLE, and its next repeat finds the session |
 //! | was replaced, or is older than the device's latest claim | `is_overtaken` |
 //!
-//! This is not replicated. A new leader compares a held claim with the time of the session instead.
-//! Late attempts of an answered claim are refused by its mark in the log, and before format 10 by
-//! [`lost_attempts`].
+//! This is not replicated. A new leader compares a held claim with the time of the session instead,
+//! or with the time in the mark of a claim that was committed late. Late attempts of an answered claim
+//! are refused by its mark in the log, and before format 10 by [`lost_attempts`].
 
 mod lost_attempts;
 
@@ -125,9 +125,9 @@ impl RecentClaims {
         }
     }
 
-    /// `session` is the device's present one, read after all entries of earlier leaders were applied.
-    /// After `Propose`, the caller has to propose the claim at once, and to call [`Self::finish`] if it
-    /// learns the outcome.
+    /// If the claim was held, `session` is the device's present one, read after all entries of earlier
+    /// leaders were applied. After `Propose`, the caller has to propose the claim at once, and to call
+    /// [`Self::finish`] if it learns the outcome.
     pub(super) fn decide(
         &mut self,
         claim: ClaimFingerprints,

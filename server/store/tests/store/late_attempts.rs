@@ -192,6 +192,38 @@ async fn a_late_claim_and_a_late_transfer_have_no_effect_at_a_new_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_new_leader_orders_delayed_claims_by_their_calls_and_not_by_their_commits() {
+    let mut nodes = TestStores::start_with_steady_leaders(Formats::OF_THIS_BUILD).await;
+    let client = connect(&nodes.stores[0]);
+    let shard = switchboard_api::shard_of(b"bob", 4);
+    let gateway = nodes.stores[0].register("one", Kind::Gateway).await;
+    let claim_made_hours_ago = async |connection_id: u64, hours: u32| {
+        let mut request = claim_of_bob(gateway, connection_id);
+        request.items[0].waited_ms = hours * 3_600_000;
+        claim(&nodes.stores[0], || Request::new(request.clone())).await
+    };
+    client.transfer_leader(shard, 1).await.unwrap();
+    assert_eq!(claim_made_hours_ago(1, 3).await.status(), ItemStatus::Ok);
+
+    client.transfer_leader(shard, 2).await.unwrap();
+    assert!(claim_made_hours_ago(2, 4).await.is_overtaken);
+    let newer = claim_made_hours_ago(3, 2).await;
+    assert_eq!(newer.replaced.map(|session| session.connection_id), Some(1));
+
+    client.transfer_leader(shard, 3).await.unwrap();
+    let item = v1::release_request::Item { device: Some(device("bob", 1)), epoch: 0 };
+    let release = v1::ReleaseRequest { items: vec![item], request_id: id(1) };
+    let status = wait_for("an answer to the release", async || {
+        let mut sessions = nodes.stores[0].sessions.clone();
+        let response = sessions.release(made_long_ago(release.clone())).await.ok()?;
+        let status = single(response.into_inner().results).status();
+        (status != ItemStatus::Unavailable).then_some(status)
+    });
+    assert_eq!(status.await, ItemStatus::Ok, "the release was made an hour after the claim");
+    nodes.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_claim_that_was_cancelled_or_overtaken_replaces_no_newer_connection() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = start(dir.path()).await;

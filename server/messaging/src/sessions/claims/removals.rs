@@ -14,7 +14,7 @@ use switchboard_engine::{
 use switchboard_wire::decode_device;
 use tonic::Status;
 
-use super::Sessions;
+use super::{Sessions, date_by_claim};
 use crate::{
     batch_items::{BatchRequest as _, ItemReply, divide_by_led_shard, propose_items, status_of},
     call_marks::CallMarker,
@@ -123,7 +123,9 @@ impl Sessions {
             let mut recent = self.lock_recent_claims();
             for position in led.positions {
                 let Some(device) = unfenced_device(&commands[position]) else { continue };
-                let session = led.replica.shard().session(&device.user, device.device);
+                let shard = led.replica.shard();
+                let session = shard.session(&device.user, device.device);
+                let session = date_by_claim(shard, device, session);
                 let is_overtaken = recent.has_login_after(device, session, called_at_ms);
                 refusals[position] = is_overtaken.then_some(CommandStatus::Fenced);
             }
