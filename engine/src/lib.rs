@@ -52,6 +52,8 @@ mod format;
 #[doc(hidden)]
 pub mod fs;
 #[doc(hidden)]
+pub mod gather;
+#[doc(hidden)]
 pub mod limits;
 #[doc(hidden)]
 pub mod log;

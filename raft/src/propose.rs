@@ -10,6 +10,7 @@
 //! Callers share the [`proposer`]. The [`writer`] submits its entries to openraft through an
 //! [`EntrySink`](crate::entry_sink::EntrySink).
 
+mod gatherer;
 pub(crate) mod proposer;
 pub(crate) mod queue;
 pub(crate) mod replies;

@@ -9,6 +9,7 @@
 
 mod dropped_writes;
 mod expiry;
+mod gatherer;
 
 use std::{
     collections::VecDeque,
@@ -26,9 +27,11 @@ use parking_lot::Mutex;
 
 use self::dropped_writes::{CallResult, DroppedWrites};
 pub(super) use self::expiry::ExpiryBacklog;
+use self::gatherer::CallGatherer;
 use super::{
     CommitMode, GROUP, StoreError, checkpointer::StoreCheckpointer, error::has_left_log_unchanged,
-    process::OwnerProcess, session_listeners::SessionListeners, time::StoreTime,
+    process::OwnerProcess, session_listeners::SessionListeners, threads::wake_channel,
+    time::StoreTime,
 };
 use crate::{
     Clock, Command, CommandStatus, EntryBuilder, EntryPayload, Reply, Shard, ValueOperation,
@@ -51,8 +54,11 @@ pub(super) struct Committer {
     pub(super) time: StoreTime,
     queue: SegQueue<QueuedCall>,
     pub(super) dropped_writes: DroppedWrites,
-    /// Held while calls are taken from the queue and committed.
-    commit_lock: Mutex<()>,
+    /// Held while calls are taken from the queue and committed. A store without syncs or without
+    /// threads gathers no calls.
+    commit_lock: Mutex<Option<CallGatherer>>,
+    /// Wakes the thread that gathers calls.
+    on_arrival: Option<SyncSender<()>>,
     /// Wakes the commit thread. Without one, callers commit what they have queued.
     on_queued: Option<SyncSender<()>>,
     /// Set when it is unknown whether an entry is durable. No call is accepted after that.
@@ -108,6 +114,9 @@ impl Committer {
         on_queued: Option<SyncSender<()>>,
     ) -> Self {
         log.budget().set_embedded();
+        let may_gather = mode == CommitMode::Synced && on_queued.is_some();
+        let (on_arrival, arrivals) = may_gather.then(wake_channel).unzip();
+        let gatherer = arrivals.map(|arrivals| CallGatherer::new(clock.clone(), arrivals));
         Self {
             mode,
             owner,
@@ -119,7 +128,8 @@ impl Committer {
             listeners: Arc::default(),
             queue: SegQueue::new(),
             dropped_writes: DroppedWrites::default(),
-            commit_lock: Mutex::new(()),
+            commit_lock: Mutex::new(gatherer),
+            on_arrival,
             on_queued,
             is_closed: AtomicBool::new(false),
         }
@@ -143,7 +153,7 @@ impl Committer {
         }
         let call = QueuedCall::new(commands);
         let result = match self.commit_lock.try_lock() {
-            Some(_guard) => self.commit_calls(Some(call)),
+            Some(mut gatherer) => self.commit_calls(gatherer.as_mut(), Some(call)),
             None => self.enqueue(call).recv_blocking().ok(),
         };
         if self.is_check_due() {
@@ -230,6 +240,10 @@ impl Committer {
     fn enqueue(&self, call: QueuedCall) -> async_channel::Receiver<CallResult> {
         let (caller, result) = async_channel::bounded(1);
         self.queue.push(QueuedCall { caller: Some(caller), ..call });
+        if let Some(on_arrival) = &self.on_arrival {
+            // Sending fails if the last signal is still there.
+            let _ = on_arrival.try_send(());
+        }
         if !self.wake_commit_thread() {
             self.commit_queued();
         }
@@ -245,17 +259,27 @@ impl Committer {
     /// Commits until the queue is empty.
     pub(super) fn commit_queued(&self) {
         while !self.queue.is_empty() {
-            let guard = self.commit_lock.lock();
-            self.commit_calls(None);
-            drop(guard);
+            let mut gatherer = self.commit_lock.lock();
+            self.commit_calls(gatherer.as_mut(), None);
+            drop(gatherer);
             self.checkpointer.checkpoint_if_due();
             self.checkpointer.pause_if_outrun();
         }
     }
 
-    /// Commits the calls that are queued now, and then `own`, whose result it returns. The caller
-    /// holds `commit_lock`.
-    fn commit_calls(&self, own: Option<QueuedCall>) -> Option<CallResult> {
+    /// Commits the queued calls, and then `own`, whose result it returns. The caller holds
+    /// `commit_lock`.
+    fn commit_calls(
+        &self,
+        mut gatherer: Option<&mut CallGatherer>,
+        own: Option<QueuedCall>,
+    ) -> Option<CallResult> {
+        let count_waiting = || self.queue.len() + usize::from(own.is_some());
+        if let Some(gatherer) = &mut gatherer
+            && count_waiting() > 0
+        {
+            gatherer.gather(count_waiting);
+        }
         let queued = (0..self.queue.len()).map_while(|_| self.queue.pop());
         let mut calls = queued.chain(own).collect::<VecDeque<_>>();
         let mut own_result = None;
@@ -274,8 +298,12 @@ impl Committer {
                 self.add_expiry_piece(&mut entry, now_ms);
                 self.shard.pace_expiry(entry.finish())
             };
+            let began_at = gatherer.as_deref().map(CallGatherer::now).unwrap_or_default();
             match self.commit_entry(build_entry) {
                 Ok(replies) => {
+                    if let Some(gatherer) = &mut gatherer {
+                        gatherer.note_commit(began_at, counts.len(), self.queue.len());
+                    }
                     let mut replies = replies.into_iter();
                     for (call, count) in calls.iter_mut().zip(counts) {
                         call.replies.extend(replies.by_ref().take(count));

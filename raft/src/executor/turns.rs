@@ -110,6 +110,16 @@ impl Executor {
         self.is_behind_proposals
     }
 
+    /// True if a step cannot run until the next entry has left.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.is_paused || self.is_behind_proposals
+    }
+
+    /// The number of requests that wait for a commit.
+    pub(crate) fn held_requests(&self) -> usize {
+        self.held.len()
+    }
+
     /// The number of steps that could leave with an entry now.
     pub(crate) fn ready_steps(&self) -> usize {
         if self.can_seal() && self.rounds.needs_entry() { self.rounds.open_steps() } else { 0 }
@@ -173,6 +183,18 @@ impl Executor {
             let end = self.take_turn(may_divide).await;
             if self.ready_steps() > 0 {
                 return end;
+            }
+            end.wait_for_next().await;
+        }
+    }
+
+    /// Runs steps until more or fewer are ready, or until the executor is blocked.
+    pub(crate) async fn serve_until_changed(&mut self) {
+        let ready_before = self.ready_steps();
+        loop {
+            let end = self.take_turn(false).await;
+            if self.ready_steps() != ready_before || self.is_blocked() {
+                return;
             }
             end.wait_for_next().await;
         }

@@ -67,7 +67,7 @@ pub struct ProposerStats {
 pub(crate) struct Proposer {
     /// The lock is held only to add one proposal, or to take or fail all of them.
     queue: Mutex<ProposalQueue>,
-    /// Wakes the writer when the next entry becomes due earlier.
+    /// Wakes the writer when the next entry becomes due earlier, or when it watches the queue.
     wake: Notify,
     closed: Notify,
     bounds: QueueBounds,
@@ -153,8 +153,9 @@ impl Proposer {
         queue.usage = usage;
         let (slot, replies) = PendingReplies::new();
         let is_due_earlier = queue.push(QueuedProposal::new(commands, slot), wait_max);
+        let is_watched = std::mem::take(&mut queue.is_watched);
         drop(queue);
-        if is_due_earlier {
+        if is_due_earlier || is_watched {
             self.wake.notify_one();
         }
         Ok(replies)
@@ -266,6 +267,20 @@ impl Proposer {
                 EntryDue::At(_) | EntryDue::Now => return,
             }
         }
+    }
+
+    /// Waits until more than `commands` are queued.
+    pub(super) async fn wait_for_more_than(&self, commands: usize) {
+        while self.watch_queue() <= commands {
+            self.wake.notified().await;
+        }
+    }
+
+    /// Makes the next proposal wake the writer. Returns the number of queued commands.
+    fn watch_queue(&self) -> usize {
+        let mut queue = self.queue.lock();
+        queue.is_watched = true;
+        queue.usage.commands
     }
 
     /// Waits until the current time is known well enough to timestamp entries. Returns false after

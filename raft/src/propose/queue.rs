@@ -30,6 +30,8 @@ pub(super) struct ProposalQueue {
     /// Includes commands that the writer has taken but not yet put into an entry.
     pub(super) usage: QueueUsage,
     pub(super) is_closed: bool,
+    /// True if the writer waits for the next proposal, even if the entry is due already.
+    pub(super) is_watched: bool,
 }
 
 impl ProposalQueue {

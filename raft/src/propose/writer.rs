@@ -37,6 +37,7 @@ use switchboard_engine::command::ENTRY_HEAD_BYTES;
 use tokio::task::yield_now;
 use tokio::time::timeout;
 
+use super::gatherer::{EntryLoad, Gatherer};
 use super::proposer::{EntryFailure, Proposer};
 use super::queue::{QueuedProposal, fill_entry, report_outcome, split_off_after};
 use crate::entry_sink::{CommitFuture, EntryOutcome, EntrySink};
@@ -56,6 +57,8 @@ const NO_LEADER: ProposeError = ProposeError::NotLeader { leader: None };
 pub(crate) struct GroupWriter<S> {
     /// `None` for the meta group, which runs no steps.
     executor: Option<Executor>,
+    /// `None` for the meta group, which never waits for callers.
+    gatherer: Option<Gatherer>,
     entries: EntryFiller<S>,
 }
 
@@ -68,12 +71,24 @@ struct EntryFiller<S> {
     taken: VecDeque<QueuedProposal>,
     /// The number of commands in the previous entry.
     last_commands: usize,
+    /// The load of the entry that is being filled, and then of the entry that was committed.
+    load: EntryLoad,
+    /// True if the writer has waited for the callers in the next entry, which is then not divided.
+    is_gathered: bool,
 }
 
 impl<S: EntrySink> GroupWriter<S> {
     pub(crate) fn new(proposer: Arc<Proposer>, executor: Option<Executor>, sink: S) -> Self {
-        let entries = EntryFiller { proposer, sink, taken: VecDeque::new(), last_commands: 0 };
-        Self { executor, entries }
+        let gatherer = executor.is_some().then(Gatherer::default);
+        let entries = EntryFiller {
+            proposer,
+            sink,
+            taken: VecDeque::new(),
+            last_commands: 0,
+            load: EntryLoad::default(),
+            is_gathered: false,
+        };
+        Self { executor, gatherer, entries }
     }
 
     /// Ends when the proposer is closed.
@@ -114,15 +129,23 @@ impl<S: EntrySink> GroupWriter<S> {
 
     /// Runs steps until the next entry should leave, and decides whether it [overlaps](crate::overlap).
     async fn wait_for_work(&mut self) {
-        let Self { executor, entries } = self;
+        let Self { executor, gatherer, entries } = self;
         let proposer = &*entries.proposer;
         let overlap = proposer.overlap();
         overlap.set_active(false);
         if let Some(executor) = executor {
             executor.serve_until_applied().await;
         }
+        let answered = std::mem::take(&mut entries.load);
+        let wait = match gatherer {
+            Some(gatherer) if entries.taken.is_empty() => {
+                gatherer.plan(answered, proposer, executor.as_ref())
+            }
+            _ => None,
+        };
+        entries.is_gathered = wait.is_some();
         let ready_steps = executor.as_ref().map_or(0, Executor::ready_steps);
-        if entries.should_leave_before_replies(ready_steps) {
+        if wait.is_none() && entries.should_leave_before_replies(ready_steps) {
             overlap.set_active(true);
             return;
         }
@@ -146,12 +169,22 @@ impl<S: EntrySink> GroupWriter<S> {
             let end = executor.take_turn(may_divide).await;
             overlap.set_active(end == TurnEnd::StepsAreLeft);
         }
+        if let Some((gatherer, wait)) = gatherer.as_mut().zip(wait) {
+            gatherer.gather(wait, proposer, executor.as_mut()).await;
+        }
     }
 
     fn take_round(&mut self) {
         let Some(executor) = &mut self.executor else { return };
-        let EntryFiller { proposer, taken, .. } = &mut self.entries;
-        executor.seal(|round| proposer.add_round(round, taken));
+        let EntryFiller { proposer, taken, load, .. } = &mut self.entries;
+        let steps = executor.ready_steps();
+        let requests = executor.held_requests();
+        executor.seal(|round| {
+            // The entry counts the round itself as one call with one command.
+            load.calls += requests.saturating_sub(1);
+            load.commands += steps - 1;
+            proposer.add_round(round, taken)
+        });
     }
 
     fn take_proposals(&mut self) {
@@ -171,7 +204,11 @@ impl<S: EntrySink> GroupWriter<S> {
         let first_expiry_ms = self.executor.as_ref().and_then(Executor::first_expiry_ms);
         let is_overlapping = self.entries.proposer.overlap().is_active();
         let written = self.entries.write_next(first_expiry_ms);
-        match serve_during(&mut self.executor, is_overlapping, written).await {
+        let outcome = serve_during(&mut self.executor, is_overlapping, written).await;
+        if outcome.is_err() {
+            self.entries.load = EntryLoad::default();
+        }
+        match outcome {
             Ok(()) => {}
             Err(EntryFailure::Ended(error)) => self.entries.fail_all(&error),
             Err(EntryFailure::Pending(committed)) => self.fail_all_until(committed).await,
@@ -237,7 +274,7 @@ impl<S: EntrySink> EntryFiller<S> {
 
     /// True if a large load is better committed in two halves.
     fn may_divide(&self) -> bool {
-        self.proposer.has_quick_commits() && !self.sink.has_slow_disk()
+        !self.is_gathered && self.proposer.has_quick_commits() && !self.sink.has_slow_disk()
     }
 
     /// Fills an entry with the first taken commands, and waits until it is committed.
@@ -264,6 +301,9 @@ impl<S: EntrySink> EntryFiller<S> {
             report_outcome(entry.parts, EntryOutcome::NotLeader(None));
             return Err(EntryFailure::Ended(NO_LEADER));
         }
+        self.load.calls += entry.parts.len();
+        self.load.commands += entry.commands;
+        self.load.bytes += entry.bytes.len();
         self.proposer.submit(&self.sink, entry).await
     }
 
