@@ -15,8 +15,9 @@ use std::time::Duration;
 #[cfg(test)]
 mod tests;
 
-/// A wait ends this long after the commit, or after the time of that commit if it is shorter.
-const WAIT_MAX: Duration = Duration::from_millis(2);
+/// A wait ends this long after the commit, or after the time of that commit if it is shorter. That
+/// leaves the callers about 2 ms once their replies are sent.
+const WAIT_MAX: Duration = Duration::from_micros(2_500);
 /// A wait has paid if it has saved this many times the delay that it has caused.
 const GAIN_FACTOR_MIN: u32 = 2;
 /// More commands keep a core busy for about the time of a commit. It is then better to answer one half
@@ -126,7 +127,7 @@ impl GatherRule {
     }
 
     fn begin_pause(&mut self) {
-        // The share gets a second trial before the other one is tried.
+        // A share that has lately paid gets one more trial before the other one is tried.
         if self.next_pause > PAUSE_COMMITS_MIN {
             self.share = match self.share {
                 AwaitedShare::All => AwaitedShare::Most,

@@ -2,7 +2,8 @@
 //!
 //! An entry costs openraft and its followers about the same, whatever its size. So all steps and
 //! proposals that arrive while one entry is in flight go into the next one: first the round of the
-//! steps, and then the proposals.
+//! steps, and then the proposals. That entry may also [wait](super::gatherer) for the callers of the
+//! last one.
 //!
 //! Invariants:
 //! - Commands are logged in the order of the proposals.
@@ -73,7 +74,7 @@ struct EntryFiller<S> {
     last_commands: usize,
     /// The load of the entry that is being filled, and then of the entry that was committed.
     load: EntryLoad,
-    /// True if the writer has waited for the callers in the next entry, which is then not divided.
+    /// True if the next entry waits for the callers of the last one. It is then not divided.
     is_gathered: bool,
 }
 
@@ -204,11 +205,7 @@ impl<S: EntrySink> GroupWriter<S> {
         let first_expiry_ms = self.executor.as_ref().and_then(Executor::first_expiry_ms);
         let is_overlapping = self.entries.proposer.overlap().is_active();
         let written = self.entries.write_next(first_expiry_ms);
-        let outcome = serve_during(&mut self.executor, is_overlapping, written).await;
-        if outcome.is_err() {
-            self.entries.load = EntryLoad::default();
-        }
-        match outcome {
+        match serve_during(&mut self.executor, is_overlapping, written).await {
             Ok(()) => {}
             Err(EntryFailure::Ended(error)) => self.entries.fail_all(&error),
             Err(EntryFailure::Pending(committed)) => self.fail_all_until(committed).await,
@@ -327,6 +324,7 @@ impl<S: EntrySink> EntryFiller<S> {
     }
 
     fn fail_all(&mut self, error: &ProposeError) {
+        self.load = EntryLoad::default();
         self.proposer.fail_queued(&mut self.taken, error);
     }
 }

@@ -52,3 +52,43 @@ impl CallGatherer {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+    use crate::{ManualClock, store::threads::wake_channel};
+
+    /// Returns a gatherer that waits for one more call, after two callers have taken turns.
+    fn begin_trial(arrivals: Receiver<()>) -> CallGatherer {
+        let clock = Arc::new(ManualClock::at_unix_ms(1_000));
+        let mut gatherer = CallGatherer::new(clock.clone(), arrivals);
+        while gatherer.planned.is_none() {
+            let began_at = gatherer.now();
+            clock.advance(Duration::from_millis(3));
+            gatherer.note_commit(began_at, 1, 1);
+        }
+        gatherer
+    }
+
+    #[test]
+    fn a_wait_ends_when_the_answered_caller_is_back() {
+        let (on_arrival, arrivals) = wake_channel();
+        let waiting = Cell::new(0);
+        begin_trial(arrivals).gather(|| {
+            on_arrival.try_send(()).expect("the last signal was taken");
+            waiting.set(waiting.get() + 1);
+            waiting.get()
+        });
+        assert_eq!(waiting.get(), 2);
+    }
+
+    #[test]
+    fn a_wait_ends_although_no_call_arrives_and_the_clock_stands_still() {
+        let (_on_arrival, arrivals) = wake_channel();
+        let mut gatherer = begin_trial(arrivals);
+        gatherer.gather(|| 1);
+        assert!(gatherer.planned.is_none());
+    }
+}

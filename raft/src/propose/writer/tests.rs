@@ -38,6 +38,7 @@ struct TestSink {
     not_leader_after: Arc<AtomicUsize>,
     has_unapplied_entries: Arc<AtomicBool>,
     has_slow_disk: bool,
+    commit_time: Duration,
     cut_off: Arc<CutOffSignal>,
 }
 
@@ -51,6 +52,7 @@ impl TestSink {
             not_leader_after: Arc::new(AtomicUsize::new(usize::MAX)),
             has_unapplied_entries: Arc::default(),
             has_slow_disk: true,
+            commit_time: Duration::ZERO,
             cut_off: Arc::default(),
         }
     }
@@ -89,7 +91,11 @@ impl EntrySink for TestSink {
         let replies = numbers.iter().map(|number| numbered_reply(*number)).collect();
         self.entries.lock().push(numbers);
         let commits = self.commits.clone();
+        let commit_time = self.commit_time;
         Box::pin(async move {
+            if !commit_time.is_zero() {
+                tokio::time::sleep(commit_time).await;
+            }
             commits.acquire().await.expect("open").forget();
             on_outcome(EntryOutcome::Applied(replies));
             Ok(())
@@ -200,6 +206,29 @@ async fn on_a_fast_disk_a_large_load_leaves_in_two_halves_between_proposals() {
     }
     assert_eq!(sink.entry_sizes(), [90, 60]);
     assert_eq!(sink.entries.lock().concat(), Vec::from_iter(0..150));
+}
+
+/// Two callers send their next command 1 ms after each reply. Returns the size of a late entry.
+async fn run_two_callers(gatherer: Option<Gatherer>) -> usize {
+    let proposer = new_proposer(BOUNDS);
+    let sink = TestSink { commit_time: Duration::from_millis(4), ..TestSink::new(100) };
+    let writer = GroupWriter::new(proposer.clone(), None, sink.clone());
+    tokio::spawn(GroupWriter { gatherer, ..writer }.run());
+    let call = async |first_pause_ms| {
+        tokio::time::sleep(Duration::from_millis(first_pause_ms)).await;
+        for number in 0..40 {
+            proposer.propose(vec![numbered_command(number)]).expect("room").await.expect("applied");
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::join!(call(0), call(2));
+    sink.entry_sizes()[30]
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_callers_that_take_turns_come_to_share_each_entry_of_a_shard() {
+    assert_eq!(run_two_callers(None).await, 1);
+    assert_eq!(run_two_callers(Some(Gatherer::default())).await, 2);
 }
 
 #[tokio::test]
