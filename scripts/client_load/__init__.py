@@ -1,1 +1,1 @@
-"""The parts of `scripts/client-memory`: nodes, clients of their ports, and a slow disk."""
+"""The parts of `client-memory` and `paired-loads`: nodes, their clients, and a slow disk."""

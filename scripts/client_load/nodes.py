@@ -1,6 +1,7 @@
-"""Store nodes that find a small memory limit. Nothing enforces it."""
+"""Store nodes on loopback. They can find a small memory limit, which nothing enforces."""
 
 import json
+import os
 import re
 import subprocess
 import time
@@ -22,18 +23,31 @@ def wait_until(what: str, condition: Callable[[], object]) -> None:
         time.sleep(0.1)
 
 
+def with_memory(folder: Path, mib: int) -> list[str]:
+    """Returns the start of a command line whose program finds this much memory."""
+    meminfo = folder / "meminfo"
+    meminfo.write_text(f"MemTotal: {mib << 10} kB\nMemAvailable: {mib << 10} kB\n")
+    return ["unshare", "--map-root-user", "--mount", "sh", "-c", WITH_MEMINFO, str(meminfo)]
+
+
 class Node:
-    def __init__(self, binary: str, folder: Path, mib: int, flags: list[str]) -> None:
+    def __init__(
+        self,
+        binary: str,
+        folder: Path,
+        mib: int | None,
+        flags: list[str],
+        preload: Path | None = None,
+    ) -> None:
         folder.mkdir(exist_ok=True)
-        meminfo = folder / "meminfo"
-        meminfo.write_text(f"MemTotal: {mib << 10} kB\nMemAvailable: {mib << 10} kB\n")
-        command = ["unshare", "--map-root-user", "--mount", "sh", "-c", WITH_MEMINFO, str(meminfo)]
+        environment = os.environ | ({"LD_PRELOAD": str(preload)} if preload else {})
+        command = with_memory(folder, mib) if mib else []
         command += [binary, "store", "--data", str(folder / "data"), *flags]
         for flag in ("--listen", "--http", "--listen-resp"):
             command += [flag, "127.0.0.1:0"]
         output = folder / "output"
         with output.open("w") as stdout, (folder / "log").open("a") as log:
-            self.process = subprocess.Popen(command, stdout=stdout, stderr=log)
+            self.process = subprocess.Popen(command, stdout=stdout, stderr=log, env=environment)
         pattern = re.compile(r"listening store-(\w+) ([\d.]+):(\d+)")
 
         def listens() -> bool:
