@@ -181,6 +181,10 @@ commands! {
     /// Takes back a claim that its gateway has given up.
     29 CancelClaim(c: CancelClaim), shard: &c.device.user,
         refusal: |status| Reply::Released(ReleaseReply { status, session: None });
+    /// Starts a shared connection, as a tab with the claim's device number. A token's time of 0 is not
+    /// checked.
+    30 ClaimShared(c: ClaimWithToken), shard: &c.claim.device.user, stores: true,
+        refusal: |status| Reply::Claimed(ClaimReply::refused(status));
 }
 
 impl Command {

@@ -22,7 +22,7 @@
 //! | 7 | `StepEffects`, `UseHashTags`, sorted sets, keys above 1 KiB |
 //! | 8 | `SetIntent`; a trim goes by names, in pieces that the leader chooses |
 //! | 9 | messages for one device, lasting revocations, `RequireFormat` |
-//! | 10 | `Marked`, `CancelClaim` |
+//! | 10 | `Marked`, `CancelClaim`, `ClaimShared` |
 
 /// The oldest format that this build reads.
 pub const FORMAT_OLDEST: u32 = 1;
@@ -90,6 +90,8 @@ pub(crate) const FORMAT_MESSAGES_FOR_ONE_DEVICE: u32 = 9;
 pub(crate) const FORMAT_LASTING_REVOCATIONS: u32 = 9;
 /// The first format with [`MarkedCommand`](crate::MarkedCommand) and [`CancelClaim`](crate::CancelClaim).
 pub const FORMAT_CALL_MARKS: u32 = 10;
+/// The first format with shared connections.
+pub(crate) const FORMAT_TABS: u32 = 10;
 /// The first format in which body files are compressed.
 pub(crate) const FORMAT_COMPRESSED_BODIES: u32 = 3;
 /// The first format with `AddApiKey` and `RemoveApiKey`.
@@ -134,6 +136,7 @@ pub enum FormatFeature {
     Steps,
     Intent,
     CallMarks,
+    Tabs,
 }
 
 impl FormatFeature {
@@ -164,6 +167,7 @@ impl FormatFeature {
             Self::Steps => FORMAT_STEPS,
             Self::Intent => FORMAT_INTENT,
             Self::CallMarks => FORMAT_CALL_MARKS,
+            Self::Tabs => FORMAT_TABS,
         }
     }
 

@@ -179,7 +179,7 @@ pub mod replication {
         position::Position,
         reply::{
             ClaimedKey, KeyClaimReply, RegisterReply, ReleaseReply, Reply, RevokeReply, SweepReply,
-            ValueOutcome, ValueReply,
+            TabRefusal, ValueOutcome, ValueReply,
         },
         shard::{
             ChangeQueue, ChangeQueueOptions, CheckpointLoadError, ExportHeader, ImportError,

@@ -285,6 +285,8 @@ pub const DIRECTORY_PAGE_MESSAGES: usize = 256;
 /// See [`DIRECTORY_PAGE_MESSAGES`].
 #[doc(hidden)]
 pub const DIRECTORY_PAGE_BYTES: usize = 256 * 1024;
+/// All connections of one gateway of the directory read ahead by at most this many bytes.
+pub(crate) const GATEWAY_FETCHED_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Maximum number of users in a watch of the directory.
 #[doc(hidden)]
 pub const WATCHED_USERS_MAX: usize = 1_024;

@@ -1,7 +1,8 @@
 //! Replies to commands.
 //!
 //! The kind of a command determines the type of its reply, even if the command is refused. The
-//! exceptions are [`Reply::NotAllowed`], [`Reply::Value`] and [`Reply::Repeat`].
+//! exceptions are [`Reply::NotAllowed`], [`Reply::TabRefused`], [`Reply::Value`], [`Reply::Repeat`] and
+//! [`Reply::EndedTabs`].
 //!
 //! A group that is not initialised refuses a command with
 //! `Unavailable`. A group that does not support the command refuses it with `Invalid`.
@@ -40,7 +41,7 @@ pub enum CommandStatus {
 pub enum Reply {
     /// The reply to every command that has no reply type of its own, such as `Init` and `Tick`.
     Done(CommandStatus),
-    /// The reply to `Claim` or `ClaimWithToken`.
+    /// The reply to `Claim`, `ClaimWithToken` or `ClaimShared`.
     Claimed(ClaimReply),
     /// The reply to `Release`.
     Released(ReleaseReply),
@@ -71,15 +72,59 @@ pub enum Reply {
     /// Nothing has changed, because another attempt of the same call came first. Holds the reply of
     /// that attempt, or an equivalent one. Observers of changes ignore it.
     Repeat(Box<Reply>),
+    /// The reply to a `ClaimShared` that the user's devices do not allow.
+    TabRefused(TabRefusal),
+    /// The command has also ended tabs, whose gateways have to learn that.
+    EndedTabs {
+        /// The reply to the command.
+        reply: Box<Reply>,
+        /// The sessions of the tabs.
+        sessions: Vec<Session>,
+    },
+}
+
+/// Why a user gets no new tab. Marks store these numbers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum TabRefusal {
+    /// A device or another tab has the number.
+    NumberTaken = 1,
+    /// A device of the user has published keys.
+    UserHasKeys = 2,
+    /// The user has the maximum number of devices, and none of them is a tab.
+    TooManyDevices = 3,
+}
+
+impl TabRefusal {
+    pub(crate) fn from_number(number: u64) -> Option<Self> {
+        let all = [Self::NumberTaken, Self::UserHasKeys, Self::TooManyDevices];
+        all.into_iter().find(|refusal| *refusal as u64 == number)
+    }
 }
 
 impl Reply {
-    /// The reply for the caller, to whom it does not matter which attempt has taken effect.
+    /// The reply for the caller, who need not know which attempt has taken effect, or of ended tabs.
     #[must_use]
     pub fn for_caller(self) -> Self {
         match self {
-            Self::Repeat(first) => *first,
+            Self::Repeat(reply) | Self::EndedTabs { reply, .. } => *reply,
             other => other,
+        }
+    }
+
+    /// The reply to the command itself, and the sessions of the tabs that it has ended besides.
+    #[must_use]
+    pub fn split_ended_tabs(&self) -> (&Self, &[Session]) {
+        match self {
+            Self::EndedTabs { reply, sessions } => (reply, sessions),
+            other => (other, &[]),
+        }
+    }
+
+    /// Leaves only the reply to the command itself.
+    pub(crate) fn forget_ended_tabs(&mut self) {
+        if let Self::EndedTabs { reply, .. } = self {
+            *self = Self::clone(reply);
         }
     }
 
@@ -97,8 +142,8 @@ impl Reply {
             Self::Acked(reply) => reply.status,
             Self::Purged(reply) => reply.status,
             Self::Registered(reply) => reply.status,
-            Self::NotAllowed | Self::Value(_) => CommandStatus::Invalid,
-            Self::Repeat(first) => first.status(),
+            Self::NotAllowed | Self::TabRefused(_) | Self::Value(_) => CommandStatus::Invalid,
+            Self::Repeat(reply) | Self::EndedTabs { reply, .. } => reply.status(),
         }
     }
 }
@@ -113,7 +158,7 @@ pub struct ClaimReply {
     pub epoch: u64,
     /// Log time of the claim, Unix milliseconds.
     pub connected_at_ms: u64,
-    /// The previous session of the device, which has ended.
+    /// The session that has ended: the device's previous one, or that of a tab that had to make room.
     pub replaced: Option<Session>,
     /// The highest seq in the mailbox; 0 if it is empty.
     pub tail: u64,

@@ -73,7 +73,7 @@ pub(crate) use values::{
 pub use values::{StoredReplies, ValueDraft, ValuePage, ValueSubscription, parse_integer};
 
 use std::{
-    cell::Cell,
+    cell::{Cell, RefCell},
     sync::{
         Arc,
         atomic::{AtomicU32, AtomicU64, Ordering},
@@ -132,6 +132,8 @@ struct ApplyContext {
     has_date_corrections: bool,
     hashes: CommandHashes,
     expired_messages: Cell<u64>,
+    /// The tabs that the current command has ended as a side effect.
+    ended_tabs: RefCell<Vec<crate::Session>>,
 }
 
 impl ApplyContext {

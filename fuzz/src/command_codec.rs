@@ -135,7 +135,9 @@ fn build_shard_entry() -> Vec<u8> {
     let push_token = Bytes::from_static(b"token");
     push(Command::ForgetPushToken(ForgetPushToken { device: device.clone(), push_token }));
     let Command::Claim(claim) = claim(&device, 301, b"") else { unreachable!() };
-    let login = Command::ClaimWithToken(ClaimWithToken { claim, token_issued_at_ms: 1 << 40 });
+    let with_token = ClaimWithToken { claim, token_issued_at_ms: 1 << 40 };
+    push(Command::ClaimShared(with_token.clone()));
+    let login = Command::ClaimWithToken(with_token);
     push(login.clone());
     push(Command::Revoke(Revoke { device: device.clone() }));
     let erase = Command::Erase(Erase { user: device.user.clone() });

@@ -6,8 +6,8 @@ use crate::SeedInput;
 
 /// So small that short inputs exceed it.
 const LINE_BYTES_MAX: usize = 256;
-/// An error stays short, whatever its line was.
-const ERROR_BYTES_MAX: usize = 1_024;
+/// An error has its reason, and repeats a part of its line. Escapes make that three times as long.
+const ERROR_BYTES_MAX: usize = 1_024 + 3 * LINE_BYTES_MAX;
 const VALID_LINE: &[u8] = br#"{"type":"close","connection":1}"#;
 
 fn parse(input: &[u8], read_bytes: usize) -> Vec<ParsedLine> {
@@ -43,7 +43,10 @@ pub fn seeds() -> Vec<SeedInput> {
     let connection = r#"
 {"type":"connect","connection":1,"user":"al","device":2,"issued_at_ms":1.5e12,"push_token":"t","receipts":true}
 {"type":"send","connection":1,"id":"67e55044-10b1-426f-9247-bb680e5fe0c8","to":"bob","text":"\u2028ü"}
-{"type":"ack","connection":1,"seq":"7","request":null}"#;
+{"type":"ack","connection":1,"seq":"7","request":null}
+{"type":"connect","connection":2,"user":42,"shared":true,"ack_up_to":"7","issued_at_ms":1.5e12}
+{"type":"send","connection":2,"id":"order-4711","to":-7,"text":""}
+{"type":"ack","connection":2,"up_to":"9"}"#;
     let calls = r#"
 {"type":"send","request":1,"from":"al","id":"67e5504410b1426f9247bb680e5fe0c8","to":"b","base64":"/w==","ttl_ms":9}
 {"type":"watch","request":2,"users":["bob",{"base64":"/w=="}]}

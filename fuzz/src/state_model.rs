@@ -172,6 +172,10 @@ fn choose_command(model: &ShardModel, kind: u8, input: &mut FuzzInput<'_>) -> Co
         (_, session) => session.map_or(1, |session| session.epoch),
     };
     let seq = |n: u8| known.mailbox.get(usize::from(n)).map_or(u64::from(n), |w| w.seq);
+    let login = |device| ClaimWithToken {
+        claim: claim(device, choice),
+        token_issued_at_ms: model.now_ms + 1_000 - u64::from(choice) * 100,
+    };
     match kind {
         0..=9 => {
             let to_all = kind < 3;
@@ -182,11 +186,9 @@ fn choose_command(model: &ShardModel, kind: u8, input: &mut FuzzInput<'_>) -> Co
             let message = enqueue(&to, u64::from(choice), &body);
             Command::Enqueue(Enqueue { ttl_ms, kind: message_kind, ..message })
         }
+        12..=13 if device.device > 1 => Command::ClaimShared(login(device)),
         10..=13 => Command::Claim(claim(device, choice)),
-        14 => Command::ClaimWithToken(ClaimWithToken {
-            claim: claim(device, choice),
-            token_issued_at_ms: model.now_ms + 1_000 - u64::from(choice) * 100,
-        }),
+        14 => Command::ClaimWithToken(login(device)),
         15..=16 => Command::Release(Release { device, epoch }),
         17 if choice < 128 => Command::Unregister(Unregister { device }),
         17 => Command::Erase(Erase { user: device.user }),

@@ -85,7 +85,7 @@ pub(crate) fn may_use_reserve(
     space: impl FnOnce() -> Space,
     has_messages: impl FnOnce(&DeviceId) -> bool,
 ) -> bool {
-    let Some(claim) = command.claim() else {
+    let Some(device) = command.claimed_mailbox() else {
         return command.message().is_some_and(|message| message.kind == MessageKind::Receipt);
     };
     let Space { free_bytes, reserve_bytes, level } = space();
@@ -93,7 +93,7 @@ pub(crate) fn may_use_reserve(
     // With ample space here, it is the followers whose reserve is in use.
     let is_hardly_used = level == SpaceLevel::Reserve
         && used_bytes <= LOGIN_RESERVE_BYTES_MAX.min(reserve_bytes / 4);
-    is_hardly_used || (used_bytes <= reserve_bytes / 2 && has_messages(&claim.device))
+    is_hardly_used || (used_bytes <= reserve_bytes / 2 && has_messages(&device))
 }
 
 #[cfg(test)]

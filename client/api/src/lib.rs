@@ -22,6 +22,8 @@ pub mod rpc;
 mod shard;
 pub mod signed_list;
 pub mod silent_message;
+#[doc(hidden)]
+pub mod text_id;
 pub mod validate;
 mod values;
 

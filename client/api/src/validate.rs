@@ -170,6 +170,9 @@ pub enum ValidationError {
         /// What is wrong.
         problem: &'static str,
     },
+    /// A claim with a `tab_number` names a device, or the number is out of range.
+    #[error("invalid shared connection: the device must be 0, and `tab_number` 2 to 65535")]
+    InvalidTab,
 }
 
 impl ValidationError {
@@ -211,6 +214,7 @@ impl ValidationError {
             Self::BudgetFactor { .. } => "BUDGET_FACTOR",
             Self::ValueTooLarge { .. } => "VALUE_TOO_LARGE",
             Self::ValueWrite { .. } => "INVALID_WRITE",
+            Self::InvalidTab => "INVALID_TAB",
         }
     }
 }

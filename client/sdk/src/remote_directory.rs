@@ -27,15 +27,14 @@ use switchboard_api::v1::{
     stat_request, unregister_request,
 };
 use switchboard_engine::{
-    AccessPolicy, DeviceId, Directory, DirectoryError, Enqueue, Page,
+    AccessPolicy, Ack, DeviceId, Directory, DirectoryError, Enqueue, Page,
     directory::{
         DeviceSession, DeviceStatus, SenderRule,
         backend::{
-            ConnectionTable, DirectoryBackend, DirectoryFuture, EnqueueResult, GatewayBackend,
-            LocalGateways, PresenceBackend,
+            ConnectionTable, DirectoryBackend, DirectoryFuture, EnqueueResult, FetchedPage,
+            FetchedPages, GatewayBackend, LocalGateways, PageRequest, PresenceBackend,
         },
     },
-    limits::{DIRECTORY_PAGE_BYTES, DIRECTORY_PAGE_MESSAGES},
 };
 use switchboard_transport::new_request_id;
 use switchboard_wire::{decode_device, decode_message, encode_device};
@@ -176,36 +175,35 @@ impl DirectoryBackend for RemoteDirectory {
 
     fn fetch(
         self: Arc<Self>,
-        device: DeviceId,
-        after_seq: u64,
-        position: u64,
-    ) -> DirectoryFuture<'static, Page> {
+        request: PageRequest,
+        pages: Arc<FetchedPages>,
+    ) -> DirectoryFuture<'static, FetchedPage> {
+        let PageRequest { device, after_seq, position, limits } = request;
         let store = self.store.clone();
         let calls = store.calls_for(&device.user);
         let request = FetchRequest {
             device: Some(encode_device(device)),
             after_seq,
-            messages_max: DIRECTORY_PAGE_MESSAGES as u32,
-            bytes_max: DIRECTORY_PAGE_BYTES as u32,
+            messages_max: limits.messages_max as u32,
+            bytes_max: limits.bytes_max as u32,
             min_position: position,
         };
         // In a task, because a fetch that is not polled would keep its place among those in flight.
         let fetch = AbortOnDropHandle::new(self.store.spawn(async move {
-            store.repeat(|| calls.fetch(&store.client, request.clone())).await
-        }));
-        Box::pin(async move {
-            let page = fetch.await.map_err(|_| DirectoryError::Closed)??;
+            let page = store.repeat(|| calls.fetch(&store.client, request.clone())).await?;
             let messages = page.messages.into_iter().map(decode_message).collect();
-            Ok(Page { messages, more: page.more, tail: page.tail })
-        })
+            Ok(pages.hold(Page { messages, more: page.more, tail: page.tail }))
+        }));
+        Box::pin(async move { fetch.await.map_err(|_| DirectoryError::Closed)? })
     }
 
-    fn ack(&self, device: DeviceId, epoch: u64, seq: u64) -> DirectoryFuture<'_, bool> {
+    fn ack(&self, ack: Ack) -> DirectoryFuture<'_, bool> {
+        let Ack { device, epoch, up_to_seq, seqs } = ack;
         Box::pin(async move {
             let attempt = || async {
                 let queues = self.store.client.core().queues_for(&device.user);
                 let device = Some(encode_device(device.clone()));
-                let ack = ack_request::Item { device, epoch, up_to_seq: 0, seqs: vec![seq] };
+                let ack = ack_request::Item { device, epoch, up_to_seq, seqs: seqs.clone() };
                 let ticket = queues.acks.push_item(Duration::ZERO, ack)?;
                 check_answered(ticket.wait_for_result().await?.status())
             };

@@ -8,7 +8,7 @@ use super::{Claim, Command, Enqueue, PublishKeys, RegisterGateway, ReplicaMove, 
 use crate::{
     FORMAT_NEWEST,
     codec::varint_len,
-    device::{DeviceId, is_valid_user},
+    device::{DeviceId, PRIMARY_DEVICE, is_valid_user},
     limits::{
         ACK_SEQS_MAX, ADDRESS_BYTES_MAX, BODY_BYTES_MAX, DEVICE_LIST_BYTES_MAX, DEVICES_MAX,
         MESSAGE_ID_BYTES, NAME_BYTES_MAX, NODES_MAX, ONE_TIME_KEYS_MAX, PUSH_TOKEN_BYTES_MAX,
@@ -22,7 +22,10 @@ impl Command {
     pub fn check(&self) -> Result<(), CommandStatus> {
         match self {
             Self::Claim(c) => check_claim(c),
-            Self::ClaimWithToken(c) => check_claim(&c.claim),
+            Self::ClaimShared(c) if c.claim.device.device == PRIMARY_DEVICE => {
+                Err(CommandStatus::Invalid)
+            }
+            Self::ClaimWithToken(c) | Self::ClaimShared(c) => check_claim(&c.claim),
             Self::ForgetPushToken(c) => {
                 check_device(&c.device)?;
                 check_at_most(c.push_token.len(), PUSH_TOKEN_BYTES_MAX)
@@ -112,7 +115,7 @@ impl Command {
             Self::Init(_) => 1 + 16 + RULES,
             Self::SetRules(_) => RULES,
             Self::Claim(c) => claim_len(c),
-            Self::ClaimWithToken(c) => 8 + claim_len(&c.claim),
+            Self::ClaimWithToken(c) | Self::ClaimShared(c) => 8 + claim_len(&c.claim),
             Self::ForgetPushToken(c) => device_len(&c.device) + 2 + c.push_token.len(),
             Self::Marked(c) => c.encoded_len(),
             Self::CancelClaim(c) => device_len(&c.device) + 4 + 8 + 8,

@@ -10,7 +10,7 @@ use super::{
     session::{Claim, decode_device, encode_device},
 };
 use crate::{
-    CommandStatus, DeviceId,
+    CommandStatus, DeviceId, PRIMARY_DEVICE,
     codec::{ByteReader, DecodeError},
 };
 
@@ -102,6 +102,7 @@ impl MarkedCommand {
             Command::Tick
             | Command::Claim(_)
             | Command::ClaimWithToken(_)
+            | Command::ClaimShared(_)
             | Command::Release(_)
             | Command::Unregister(_)
             | Command::ForgetPushToken(_)
@@ -183,14 +184,22 @@ impl Command {
         }
     }
 
-    /// The claim of a `Claim` or a `ClaimWithToken`, marked or not.
+    /// The claim of a `Claim`, a `ClaimWithToken` or a `ClaimShared`, marked or not.
     #[must_use]
     pub fn claim(&self) -> Option<&Claim> {
         match self.unmarked() {
             Self::Claim(claim) => Some(claim),
-            Self::ClaimWithToken(login) => Some(&login.claim),
+            Self::ClaimWithToken(login) | Self::ClaimShared(login) => Some(&login.claim),
             _ => None,
         }
+    }
+
+    /// The device whose waiting messages a claim gets. For a new tab, that is the primary device.
+    #[must_use]
+    pub fn claimed_mailbox(&self) -> Option<DeviceId> {
+        let device = self.claim()?.device.clone();
+        let is_shared = matches!(self.unmarked(), Self::ClaimShared(_));
+        Some(if is_shared { DeviceId::new(device.user, PRIMARY_DEVICE) } else { device })
     }
 }
 

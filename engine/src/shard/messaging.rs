@@ -88,6 +88,13 @@ impl Shard {
         }
     }
 
+    /// Like [`Self::session`], but for the primary device also the sessions of its tabs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sessions_for(&self, device: &DeviceId) -> Vec<Session> {
+        self.state().sessions().sessions_for(device).into_vec()
+    }
+
     /// Appends the session of each user's primary device to `out`, in the order of `users`.
     /// Includes sessions of ended incarnations. Faster than one call per user.
     pub fn sessions_batch(&self, users: &[&[u8]], out: &mut Vec<Option<SessionRecord>>) {
@@ -195,7 +202,7 @@ impl Shard {
     /// The reply to a claim that `apply` would not run, because it was repeated or cancelled.
     #[doc(hidden)]
     #[must_use]
-    pub fn answer_marked_claim(&self, claim: &Claim) -> Option<ClaimReply> {
+    pub fn answer_marked_claim(&self, claim: &Claim) -> Option<crate::Reply> {
         self.state().answer_marked_claim(claim)
     }
 

@@ -4,7 +4,7 @@
 //! be decoded or that is out of order is an error, and changes nothing.
 
 use std::{
-    cell::Cell,
+    cell::{Cell, RefCell},
     sync::{Arc, atomic::Ordering},
 };
 
@@ -248,6 +248,7 @@ impl ReplicatedState {
             has_date_corrections: header.calendar.has_corrections(),
             hashes: CommandHashes::default(),
             expired_messages: Cell::new(0),
+            ended_tabs: RefCell::default(),
         }
     }
 
@@ -285,6 +286,12 @@ impl ReplicatedState {
         if context.expired_messages.get() > 0 {
             self.expired_messages.fetch_add(context.expired_messages.take(), Ordering::Relaxed);
         }
+        if !context.ended_tabs.borrow().is_empty() {
+            return Reply::EndedTabs {
+                reply: Box::new(reply),
+                sessions: context.ended_tabs.take(),
+            };
+        }
         reply
     }
 
@@ -318,13 +325,18 @@ impl ReplicatedState {
             Command::Marked(c) => {
                 self.apply_marked(context, c, &|command| self.dispatch(context, command, record))
             }
-            Command::Claim(c) => self.claim_unless_marked(c, || self.sessions().claim(context, c)),
-            Command::ClaimWithToken(c) => {
-                self.claim_unless_marked(&c.claim, || self.logins().claim_with_token(context, c))
+            Command::Claim(c) => {
+                self.claim_unless_marked(c, || Reply::Claimed(self.sessions().claim(context, c)))
             }
+            Command::ClaimWithToken(c) => self.claim_unless_marked(&c.claim, || {
+                Reply::Claimed(self.logins().claim_with_token(context, c))
+            }),
+            Command::ClaimShared(c) => self.claim_unless_marked(&c.claim, || {
+                self.logins().claim_tab(context, c, &self.mailboxes())
+            }),
             Command::CancelClaim(c) => Reply::Released(self.cancel_claim(context, c)),
             Command::Release(c) => Reply::Released(self.sessions().release(context, c)),
-            Command::Unregister(c) => Reply::Unregistered(self.sessions().unregister(c)),
+            Command::Unregister(c) => Reply::Unregistered(self.sessions().unregister(context, c)),
             Command::ForgetPushToken(c) => Reply::Done(self.sessions().forget_push_token(c)),
             Command::Revoke(c) => Reply::Revoked(self.logins().revoke(context, c)),
             Command::Erase(c) => Reply::Erased(self.logins().erase(context, c, &self.values)),
@@ -482,7 +494,7 @@ impl ReplicatedState {
 fn user_of(command: &Command) -> Option<&[u8]> {
     match command {
         Command::Claim(c) => Some(&c.device.user),
-        Command::ClaimWithToken(c) => Some(&c.claim.device.user),
+        Command::ClaimWithToken(c) | Command::ClaimShared(c) => Some(&c.claim.device.user),
         Command::Release(c) => Some(&c.device.user),
         Command::Ack(c) => Some(&c.device.user),
         other => other.message().map(|message| &message.to_user[..]),

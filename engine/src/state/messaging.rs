@@ -13,6 +13,7 @@
 //! | `dedup` | recognises repeated message ids |
 //! | `device_keys` | the public keys of devices |
 //! | `device_rules` | which devices a user has, and which of them get a message |
+//! | `tabs` | shared connections: temporary devices that stand for the primary one |
 //! | `history` | what a device has acknowledged or lost |
 //! | `users` | the data of one user: devices, sessions and queued messages |
 //! | `user_map` | all users of a shard; session look-ups without a lock |
@@ -27,5 +28,6 @@ pub(super) mod logins;
 pub(super) mod mailboxes;
 pub(super) mod revocations;
 pub(super) mod sessions;
+mod tabs;
 pub(super) mod user_map;
 pub(super) mod users;

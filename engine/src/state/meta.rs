@@ -175,6 +175,7 @@ impl MetaState {
             | Command::CancelClaim(_)
             | Command::Claim(_)
             | Command::ClaimWithToken(_)
+            | Command::ClaimShared(_)
             | Command::Release(_)
             | Command::Unregister(_)
             | Command::ForgetPushToken(_)

@@ -3,7 +3,7 @@
 //! | command | leaves a mark | is refused by a mark |
 //! |---|---|---|
 //! | `Marked` | yes | yes |
-//! | `Claim`, `ClaimWithToken` | no, so an ordinary login stores nothing more | yes |
+//! | a claim | no, so an ordinary login stores nothing more | yes |
 //! | `CancelClaim` | that of its claim | no |
 
 use super::{ApplyContext, ReplicatedState, marks::Mark};
@@ -11,7 +11,7 @@ use crate::{
     ALL_DEVICES, DeviceId, SessionRecord,
     command::{CancelClaim, Claim, Command, MarkId, MarkedCommand, Release},
     planted,
-    reply::{ClaimReply, CommandStatus, ReleaseReply, Reply},
+    reply::{ClaimReply, CommandStatus, ReleaseReply, Reply, TabRefusal},
 };
 
 impl ReplicatedState {
@@ -44,8 +44,10 @@ impl ReplicatedState {
         };
         // After these two the caller tries again, and that attempt must run.
         if !matches!(reply.status(), CommandStatus::Overloaded | CommandStatus::Unavailable) {
-            let is_claim = command.claim().is_some();
-            let numbers = if is_claim { [marked.called_at_ms, 0] } else { numbers_of(&reply) };
+            let mut numbers = numbers_of(&reply);
+            if command.claim().is_some() {
+                numbers[0] = marked.called_at_ms;
+            }
             self.leave_mark(context, marked.id, reply.status(), numbers);
         }
         reply
@@ -66,14 +68,10 @@ impl ReplicatedState {
     }
 
     /// `run` applies the claim.
-    pub(super) fn claim_unless_marked(
-        &self,
-        claim: &Claim,
-        run: impl FnOnce() -> ClaimReply,
-    ) -> Reply {
+    pub(super) fn claim_unless_marked(&self, claim: &Claim, run: impl FnOnce() -> Reply) -> Reply {
         match self.answer_marked_claim(claim) {
-            Some(first) => Reply::Repeat(Box::new(Reply::Claimed(first))),
-            None => Reply::Claimed(run()),
+            Some(first) => Reply::Repeat(Box::new(first)),
+            None => run(),
         }
     }
 
@@ -105,7 +103,7 @@ impl ReplicatedState {
     }
 
     /// The reply to a claim that must not run, because it was repeated or cancelled.
-    pub(crate) fn answer_marked_claim(&self, claim: &Claim) -> Option<ClaimReply> {
+    pub(crate) fn answer_marked_claim(&self, claim: &Claim) -> Option<Reply> {
         if self.marks.read().is_empty() {
             return None;
         }
@@ -122,18 +120,21 @@ impl ReplicatedState {
         if called_at_ms > 0 { called_at_ms } else { session.connected_at_ms }
     }
 
-    fn rebuild_claim_reply(&self, claim: &Claim, mark: Mark) -> ClaimReply {
+    fn rebuild_claim_reply(&self, claim: &Claim, mark: Mark) -> Reply {
+        if let Some(refusal) = TabRefusal::from_number(mark.numbers[1]) {
+            return Reply::TabRefused(refusal);
+        }
         if mark.status != CommandStatus::Ok {
-            return ClaimReply::refused(mark.status);
+            return Reply::Claimed(ClaimReply::refused(mark.status));
         }
         let first = self.answer_repeated_claim(claim);
-        first.unwrap_or_else(|| ClaimReply::refused(CommandStatus::Duplicate))
+        Reply::Claimed(first.unwrap_or_else(|| ClaimReply::refused(CommandStatus::Duplicate)))
     }
 
     /// The inverse of [`numbers_of`].
     fn rebuild_reply(&self, command: &Command, mark: Mark) -> Reply {
         if let Some(claim) = command.claim() {
-            return Reply::Claimed(self.rebuild_claim_reply(claim, mark));
+            return self.rebuild_claim_reply(claim, mark);
         }
         let mut reply = command.build_refusal(mark.status);
         if mark.status != CommandStatus::Ok {
@@ -142,16 +143,17 @@ impl ReplicatedState {
         let [first, second] = mark.numbers;
         // The caller of a revocation waits until the sessions that remain have ended.
         let revoked_sessions =
-            |device| self.logins().sessions_claimed_before(device, mark.position);
+            |device| self.logins().sessions_claimed_before(&device, mark.position);
         match (command, &mut reply) {
             (Command::Revoke(revoke), Reply::Revoked(reply)) => {
                 reply.revoked_at_ms = first;
-                reply.sessions = revoked_sessions(&revoke.device);
+                reply.sessions =
+                    revoked_sessions(self.sessions().find_login_device(&revoke.device));
             }
             (Command::Erase(erase), Reply::Erased(reply)) => {
                 reply.devices = first as u32;
                 reply.messages = second;
-                reply.sessions = revoked_sessions(&DeviceId::new(erase.user.clone(), ALL_DEVICES));
+                reply.sessions = revoked_sessions(DeviceId::new(erase.user.clone(), ALL_DEVICES));
             }
             (_, Reply::Unregistered(reply)) => reply.messages = first,
             (_, Reply::Acked(reply)) => {
@@ -181,6 +183,7 @@ fn numbers_of(reply: &Reply) -> [u64; 2] {
         Reply::Acked(reply) => [reply.ack_floor, reply.removed.into()],
         Reply::Purged(reply) => [reply.messages, reply.bytes],
         Reply::Registered(reply) => [reply.gateway_id.into(), reply.incarnation],
+        Reply::TabRefused(refusal) => [0, *refusal as u64],
         _ => [0, 0],
     }
 }

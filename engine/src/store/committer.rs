@@ -16,7 +16,7 @@ use std::{
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering},
-        mpsc::{SyncSender, TrySendError},
+        mpsc::{self, Receiver, SyncSender, TrySendError},
     },
     time::Duration,
 };
@@ -30,8 +30,7 @@ pub(super) use self::expiry::ExpiryBacklog;
 use self::gatherer::CallGatherer;
 use super::{
     CommitMode, GROUP, StoreError, checkpointer::StoreCheckpointer, error::has_left_log_unchanged,
-    process::OwnerProcess, session_listeners::SessionListeners, threads::wake_channel,
-    time::StoreTime,
+    process::OwnerProcess, session_listeners::SessionListeners, time::StoreTime,
 };
 use crate::{
     Clock, Command, CommandStatus, EntryBuilder, EntryPayload, Reply, Shard, ValueOperation,
@@ -41,6 +40,11 @@ use crate::{
 
 /// With a mapped tail, free space is measured after this many bytes of log, because that is a system call.
 const SPACE_CHECK_BYTES: usize = 256 * 1024;
+
+/// Wakes a thread. Several calls before it has woken count as one.
+pub(super) fn wake_channel() -> (SyncSender<()>, Receiver<()>) {
+    mpsc::sync_channel(1)
+}
 
 pub(super) struct Committer {
     pub(super) mode: CommitMode,
@@ -233,8 +237,8 @@ impl Committer {
     /// True for the login of a device with waiting messages. The device must connect before it can
     /// acknowledge them, which frees space.
     fn may_use_reserve(&self, command: &Command) -> bool {
-        let Command::ClaimWithToken(login) = command else { return false };
-        self.shard.stat(&login.claim.device).messages > 0 && self.log.check_spare_room().is_ok()
+        let Some(device) = command.claimed_mailbox() else { return false };
+        self.shard.stat(&device).messages > 0 && self.log.check_spare_room().is_ok()
     }
 
     fn enqueue(&self, call: QueuedCall) -> async_channel::Receiver<CallResult> {
@@ -355,14 +359,17 @@ impl Committer {
         if self.mode != CommitMode::ReadOnly && self.log.lacks_descriptor_for(payload.len()) {
             return Err(StoreError::Refused { status: CommandStatus::Overloaded });
         }
-        let applied = if self.mode == CommitMode::Mapped {
+        let mut applied = if self.mode == CommitMode::Mapped {
             self.unchecked_bytes.fetch_add(payload.len(), Ordering::Relaxed);
             self.shard.apply_mapped_entry(payload.clone())
         } else {
             self.sync_and_apply(payload)
         };
-        match &applied {
-            Ok(replies) => self.listeners.note_entry(payload, replies),
+        match &mut applied {
+            Ok(replies) => {
+                self.listeners.note_entry(payload, replies);
+                replies.iter_mut().for_each(Reply::forget_ended_tabs);
+            }
             Err(error) if is_refusal(error) => {}
             Err(_) => self.is_closed.store(true, Ordering::Relaxed),
         }

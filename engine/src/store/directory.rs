@@ -31,7 +31,13 @@ mod connection;
 #[allow(missing_docs, reason = "only for the crates of this workspace")]
 mod connection_table;
 mod error;
+#[allow(missing_docs, reason = "only for the crates of this workspace")]
+mod fetched_pages;
+mod gateway;
+mod handed_out;
+mod mailbox_reader;
 mod presence;
+mod registered_gateway;
 mod types;
 #[allow(missing_docs, reason = "only for the crates of this workspace")]
 mod watch_index;
@@ -47,8 +53,9 @@ use bytes::Bytes;
 
 use self::backend::{DirectoryBackend, EnqueueResult};
 pub use self::{
-    connection::{Connection, Gateway},
+    connection::Connection,
     error::{ConnectionEnd, DirectoryError},
+    gateway::Gateway,
     presence::{Presence, PresenceWatch},
     types::{DeviceSession, DeviceStatus, Devices, Message, SendOutcome, SenderRule},
 };
@@ -166,7 +173,7 @@ impl Directory {
         self.backend.locate(checks::copy_user(user.as_ref())?).await
     }
 
-    /// Follows who is online, among 1 to 1,024 users. Watches are cheap: those of one client share a
+    /// Follows who is online, among up to 1,024 users. Watches are cheap: those of one client share a
     /// stream and their look-ups.
     pub async fn watch(
         &self,
@@ -185,8 +192,8 @@ impl Directory {
         self.backend.revoke(devices.into_id()).await.map(types::to_system_time)
     }
 
-    /// The devices of a user, by ascending number. Device 1 exists without a login. Sees every call
-    /// that has returned.
+    /// The devices of a user, by ascending number. Device 1 exists without a login, and counts as
+    /// connected while the user has a shared connection. Sees every call that has returned.
     pub async fn devices(
         &self,
         user: impl AsRef<[u8]>,

@@ -4,20 +4,24 @@
 //! gateway id [`EMBEDDED_GATEWAY_ID`], and a session counts only while its connection is open. The first
 //! gateway of a run removes the sessions of earlier runs.
 
+mod gateway;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{future::ready, lock::Mutex};
 use parking_lot::RwLock;
 
+use self::gateway::EmbeddedGateway;
 use super::{
     CommitMode, StoreError,
     committer::Committer,
     directory::{
         DeviceSession, DeviceStatus, DirectoryError, SenderRule,
         backend::{
-            ChangedUsers, ClaimResult, ConnectionTable, DirectoryBackend, DirectoryFuture,
-            EnqueueResult, GatewayBackend, LocalGateways, PresenceBackend,
+            ChangedUsers, ConnectionTable, DirectoryBackend, DirectoryFuture, EnqueueResult,
+            FetchedPage, FetchedPages, GatewayBackend, LocalGateways, PageLimits, PageRequest,
+            PresenceBackend,
         },
     },
     formats::find_format_raise,
@@ -26,13 +30,9 @@ use super::{
     session_listeners::SessionListeners,
 };
 use crate::{
-    AccessChange, AccessCommand, AccessMark, AccessPolicy, Ack, Claim, ClaimWithToken, Clock,
-    Command, CommandStatus, DeviceId, Enqueue, EnqueueFromUser, Erase, Page, Release, Reply,
-    Revoke, Session, Sweep, Unregister,
-    limits::{
-        DIRECTORY_PAGE_BYTES, DIRECTORY_PAGE_MESSAGES, EMBEDDED_GATEWAY_ID, SENDER_RULES_MAX,
-        SWEEP_SESSIONS_MAX,
-    },
+    AccessChange, AccessCommand, AccessMark, AccessPolicy, Ack, Clock, Command, CommandStatus,
+    DeviceId, Enqueue, EnqueueFromUser, Erase, Release, Reply, Revoke, Session, Sweep, Unregister,
+    limits::{EMBEDDED_GATEWAY_ID, SENDER_RULES_MAX, SWEEP_SESSIONS_MAX},
 };
 
 const INCARNATION: u64 = 1;
@@ -138,12 +138,11 @@ impl EmbeddedDirectory {
         committer: &Committer,
         user: &Bytes,
     ) -> Result<Vec<DeviceStatus>, DirectoryError> {
-        let presence = committer.shard.locate(user);
         let mut devices = Vec::new();
-        for number in presence.devices {
+        for number in committer.shard.locate(user).devices {
             let device = DeviceId::new(user.clone(), number);
-            let session = presence.sessions.iter().find(|session| session.device == device);
-            let gateway = session.and_then(|session| self.listeners.find_gateway_name(session));
+            let sessions = committer.shard.sessions_for(&device);
+            let gateway = sessions.iter().find_map(|it| self.listeners.find_gateway_name(it));
             let now_ms = committer.prepare_mailbox_read(&device)?;
             let messages = committer.shard.stat_at(&device, now_ms).messages;
             let last_seen_ms = committer.shard.last_seen_ms(&device);
@@ -217,12 +216,11 @@ impl DirectoryBackend for EmbeddedDirectory {
 
     fn fetch(
         self: Arc<Self>,
-        device: DeviceId,
-        after_seq: u64,
-        _position: u64,
-    ) -> DirectoryFuture<'static, Page> {
-        let messages_max = DIRECTORY_PAGE_MESSAGES;
-        let bytes_max = DIRECTORY_PAGE_BYTES;
+        request: PageRequest,
+        pages: Arc<FetchedPages>,
+    ) -> DirectoryFuture<'static, FetchedPage> {
+        let PageRequest { device, after_seq, limits, .. } = request;
+        let PageLimits { messages_max, bytes_max } = limits;
         Box::pin(async move {
             let (pool, disk_bytes) = self.with_committer(|committer| {
                 let shard = &committer.shard;
@@ -231,7 +229,7 @@ impl DirectoryBackend for EmbeddedDirectory {
             })?;
             let fetch = move || {
                 self.with_committer(|it| {
-                    Ok(it.fetch(&device, after_seq, messages_max, bytes_max)?)
+                    Ok(pages.hold(it.fetch(&device, after_seq, messages_max, bytes_max)?))
                 })
             };
             match disk_bytes {
@@ -242,10 +240,9 @@ impl DirectoryBackend for EmbeddedDirectory {
         })
     }
 
-    fn ack(&self, device: DeviceId, epoch: u64, seq: u64) -> DirectoryFuture<'_, bool> {
-        let ack = Command::Ack(Ack { device, epoch, up_to_seq: 0, seqs: vec![seq] });
+    fn ack(&self, ack: Ack) -> DirectoryFuture<'_, bool> {
         Box::pin(async move {
-            match self.submit(vec![ack]).await? {
+            match self.submit(vec![Command::Ack(ack)]).await? {
                 Reply::Acked(acked) => Ok(acked.status == CommandStatus::Ok),
                 reply => Err(refused_error(&reply).into()),
             }
@@ -351,66 +348,5 @@ fn explain_refused_revocation(reply: &Reply) -> DirectoryError {
             DirectoryError::Unavailable { message }
         }
         error => error.into(),
-    }
-}
-
-struct EmbeddedGateway {
-    directory: Arc<EmbeddedDirectory>,
-    table: Arc<ConnectionTable>,
-}
-
-impl GatewayBackend for EmbeddedGateway {
-    fn has_lease(&self) -> bool {
-        true
-    }
-
-    fn claim(
-        &self,
-        device: DeviceId,
-        connection_id: u64,
-        issued_at_ms: u64,
-        push_token: &str,
-    ) -> DirectoryFuture<'_, ClaimResult> {
-        let claim = Claim {
-            device: device.clone(),
-            gateway_id: EMBEDDED_GATEWAY_ID,
-            incarnation: INCARNATION,
-            connection_id,
-            push_token: Bytes::copy_from_slice(push_token.as_bytes()),
-        };
-        let command = ClaimWithToken { claim, token_issued_at_ms: issued_at_ms };
-        Box::pin(async move {
-            let claimed =
-                match self.directory.submit(vec![Command::ClaimWithToken(command)]).await? {
-                    Reply::Claimed(claimed) => claimed,
-                    reply => return Err(refused_error(&reply).into()),
-                };
-            match claimed.status {
-                CommandStatus::Ok => Ok(ClaimResult::Claimed(Session {
-                    device,
-                    gateway_id: EMBEDDED_GATEWAY_ID,
-                    incarnation: INCARNATION,
-                    connection_id,
-                    epoch: claimed.epoch,
-                    connected_at_ms: claimed.connected_at_ms,
-                })),
-                CommandStatus::Fenced => Ok(ClaimResult::Revoked),
-                CommandStatus::Invalid => Ok(ClaimResult::TooManyDevices),
-                status => Err(StoreError::Refused { status }.into()),
-            }
-        })
-    }
-
-    fn release(&self, session: Session) -> DirectoryFuture<'static, ()> {
-        self.directory.release_all([session])
-    }
-
-    fn note_disconnect(&self, user: &[u8]) {
-        self.directory.listeners.mark_user(user);
-    }
-
-    fn deregister(&self) -> DirectoryFuture<'_, ()> {
-        self.directory.listeners.mark_all_users();
-        self.directory.release_all(self.table.list().iter().filter_map(|signal| signal.session()))
     }
 }

@@ -3,7 +3,7 @@
 
 use crate::{
     Command, Enqueue, FORMAT_ACCESS, RaiseFormat, RequireFormat,
-    format::{FORMAT_LASTING_REVOCATIONS, FORMAT_MESSAGES_FOR_ONE_DEVICE},
+    format::{FORMAT_LASTING_REVOCATIONS, FORMAT_MESSAGES_FOR_ONE_DEVICE, FORMAT_TABS},
 };
 
 /// The command that has to precede these commands of the directory, in a store of format `active`.
@@ -20,7 +20,9 @@ pub(super) fn find_format_raise(active: u32, commands: &[Command]) -> Option<Com
 }
 
 fn needed_format(command: &Command) -> u32 {
-    if command.message().is_some_and(Enqueue::is_for_primary_alone) {
+    if matches!(command, Command::ClaimShared(_) | Command::CancelClaim(_)) {
+        FORMAT_TABS
+    } else if command.message().is_some_and(Enqueue::is_for_primary_alone) {
         FORMAT_MESSAGES_FOR_ONE_DEVICE
     } else if matches!(command, Command::Revoke(_)) {
         FORMAT_LASTING_REVOCATIONS

@@ -33,10 +33,10 @@ use parking_lot::Mutex;
 use super::{
     CommitMode, Durability, GROUP, Options, Store, StoreError, StoreOpenError, StoreRestoreError,
     checkpointer::StoreCheckpointer,
-    committer::Committer,
+    committer::{Committer, wake_channel},
     embedded_directory::EmbeddedDirectory,
     process::OwnerProcess,
-    threads::{StoreThreads, wake_channel},
+    threads::StoreThreads,
     upkeep::StoreUpkeep,
 };
 use crate::{

@@ -41,7 +41,7 @@ impl SessionListeners {
             return;
         }
         let mut tables = None;
-        for (change, sessions) in replies.iter().filter_map(SessionChange::find) {
+        for (change, sessions) in replies.iter().flat_map(SessionChange::find_all) {
             for session in sessions {
                 let tables = tables.get_or_insert_with(|| self.gateways.list());
                 if let Some((_, signal)) = find_connection(tables, session) {
@@ -63,11 +63,10 @@ impl SessionListeners {
             return;
         }
         for decoded in EntryReader::new(payload.clone()).into_iter().flatten().flatten() {
-            match decoded.command {
-                Command::Claim(claim) => self.mark_user(&claim.device.user),
-                Command::ClaimWithToken(login) => self.mark_user(&login.claim.device.user),
-                Command::Sweep(_) => self.mark_all_users(),
-                _ => {}
+            if let Some(claim) = decoded.command.claim() {
+                self.mark_user(&claim.device.user);
+            } else if matches!(decoded.command, Command::Sweep(_)) {
+                self.mark_all_users();
             }
         }
     }

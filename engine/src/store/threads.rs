@@ -5,13 +5,16 @@ use std::{
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
-        mpsc::{self, Receiver, SyncSender},
+        mpsc::{Receiver, SyncSender},
     },
     thread::{self, JoinHandle},
     time::Duration,
 };
 
-use super::{committer::Committer, upkeep::StoreUpkeep};
+use super::{
+    committer::{Committer, wake_channel},
+    upkeep::StoreUpkeep,
+};
 use crate::{Shard, limits::UPKEEP_INTERVAL};
 
 /// How long an open entry waits for further writes before the log syncs it.
@@ -23,11 +26,6 @@ pub(super) struct StoreThreads {
     is_stopping: Arc<AtomicBool>,
     /// Each thread, with the sender that wakes it.
     threads: Vec<(SyncSender<()>, JoinHandle<()>)>,
-}
-
-/// Wakes a thread. Several calls before it has woken count as one.
-pub(super) fn wake_channel() -> (SyncSender<()>, Receiver<()>) {
-    mpsc::sync_channel(1)
 }
 
 impl StoreThreads {

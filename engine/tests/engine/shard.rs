@@ -24,4 +24,5 @@ mod shard_model;
 mod splits;
 mod steps;
 mod support;
+mod tabs;
 mod values;

@@ -12,6 +12,7 @@ mod own_gateway;
 mod redis;
 mod scene;
 mod slow_clients;
+mod tabs;
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -76,6 +77,7 @@ pub(crate) const STORIES: &[Story] = &[
     story!("gateway-cannot-reach-the-leader", Short, App, own_gateway::keep_writing),
     story!("conversation", Short, App, own_gateway::converse),
     story!("watched-friend", Short, App, own_gateway::watch_friend),
+    story!("tabs", Short, App, tabs::read_in_several_tabs),
     story!("device-visits", Short, Outside, devices::visit),
     story!("device-changes-gateway", Short, Outside, devices::change_gateway),
     story!("device-keeps-writing", Short, Outside, devices::keep_writing),

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::json;
 use switchboard_api::{
-    SYSTEM_USER, back_end_copy, shard_of, silent_message,
+    SYSTEM_USER, back_end_copy, shard_of, silent_message, text_id,
     v1::{
         self, DeviceRef, EnqueueRequest, ItemStatus, RouteRequest, enqueue_request,
         enqueue_response, message::Kind, route_request, route_response,
@@ -131,9 +131,7 @@ async fn copy_to_sender(api: &HttpApi, message: route_request::Send) -> Option<b
     Some(validate::route_send(&copy).is_ok() && send_through_chat(&api.store, copy).await.is_ok())
 }
 
-/// Derives a message id from the caller's `id`, or generates one if `id` is `None`. The `id` is
-/// hashed together with the recipient. The recipient is included because a shard of
-/// format 3 recognises a repeat by sender and message id alone.
+/// Derives a message id from the caller's `id`, or generates one if `id` is `None`.
 ///
 /// Nodes that cannot read [`FORMAT_DEVICE_KEYS`] hash `id` without the recipient. While the cluster
 /// may have such nodes, all nodes omit the recipient, because a retry may reach any node.
@@ -151,16 +149,8 @@ fn derive_message_id(
         let fault = ValidationError::TextLength { field, length, min, max };
         return Err(ProblemDetails::invalid(&fault));
     }
-    let mut sha256 = digest::Context::new(&digest::SHA256);
-    if FormatFeature::DeviceKeys.is_in(active_format) {
-        // The length prefix makes the boundary between `to` and `id` unambiguous.
-        sha256.update(&(to.len() as u64).to_le_bytes());
-        sha256.update(to);
-    }
-    sha256.update(id.as_bytes());
-    let mut bytes = [0; 16];
-    bytes.iter_mut().zip(sha256.finish().as_ref()).for_each(|(to, from)| *to = *from);
-    Ok(uuid::Builder::from_custom_bytes(bytes).into_uuid())
+    let recipient = FormatFeature::DeviceKeys.is_in(active_format).then_some(to);
+    Ok(Uuid::from_bytes(text_id::derive_message_id(&id, recipient)))
 }
 
 /// A chat process pushes a message to connected devices, and wakes up the others.
@@ -314,6 +304,7 @@ mod tests {
         assert_ne!(id("order 4711", "bob"), id("order 4712", "bob"));
         assert_ne!(id("order 4711", "bob"), id("order 4711", "carol"));
         assert_ne!(id("1x", "bob"), id("x", "bob1"));
+        assert_eq!(id("order 4711", "bob"), "1ba1c568-fe53-8714-8c89-38ce0b4929c5");
         let new_id = || derive_message_id(None, b"bob", FORMAT_DEVICE_KEYS).unwrap();
         assert_ne!(new_id(), new_id());
         for text in ["", &"x".repeat(REQUEST_ID_BYTES_MAX + 1)] {

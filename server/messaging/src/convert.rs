@@ -1,8 +1,12 @@
 //! Conversions between the protobuf types of the API and the types of the engine.
 
 use bytes::Bytes;
-use switchboard_api::v1::{self, DeviceRef, SessionInfo, message, register_request};
-use switchboard_engine::{AccessStatus, GatewayKind, MessageKind, Session, StoredMessage};
+use switchboard_api::v1::{
+    self, DeviceRef, SessionInfo, claim_response, message, register_request,
+};
+use switchboard_engine::{
+    AccessStatus, GatewayKind, MessageKind, Session, StoredMessage, TabRefusal,
+};
 use switchboard_wire::encode_device;
 
 pub(crate) fn session_info(session: Session) -> SessionInfo {
@@ -32,6 +36,14 @@ pub(crate) fn message(stored: StoredMessage, franking_tag: Bytes, is_muted: bool
         prev_seq: stored.prev_seq,
         franking_tag,
         is_muted,
+    }
+}
+
+pub(crate) fn tab_refusal(refusal: TabRefusal) -> claim_response::TabRefusal {
+    match refusal {
+        TabRefusal::NumberTaken => claim_response::TabRefusal::NumberTaken,
+        TabRefusal::UserHasKeys => claim_response::TabRefusal::UserHasKeys,
+        TabRefusal::TooManyDevices => claim_response::TabRefusal::TooManyDevices,
     }
 }
 

@@ -155,8 +155,10 @@ impl Mailboxes {
                 epoch = session.epoch;
                 log_index = applied;
             }
+            // A tab has the primary device's messages, so that device needs no wake-up.
+            let sessions = shard.sessions_for(&device);
             connected =
-                session.is_some_and(|s| !self.replicas.has_ended(s.gateway_id, s.incarnation));
+                sessions.iter().any(|it| !self.replicas.has_ended(it.gateway_id, it.incarnation));
             // The conversion loses nothing, because claims refuse tokens that are not UTF-8.
             let token = shard.push_token(&device).unwrap_or_default();
             push_token = String::from_utf8_lossy(&token).into_owned();

@@ -995,6 +995,10 @@ pub mod claim_request {
         /// other attempt takes effect after it.
         #[prost(uint32, tag = "5")]
         pub waited_ms: u32,
+        /// For a shared connection: a random number from 2 to 65,535, which the new tab gets as its device
+        /// number in all later calls. The number in `device` must then be 0. Needs storage format 10.
+        #[prost(uint32, tag = "6")]
+        pub tab_number: u32,
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1010,7 +1014,8 @@ pub mod claim_response {
         pub status: i32,
         #[prost(uint64, tag = "2")]
         pub epoch: u64,
-        /// The session that this claim ended, so that its gateway can be notified.
+        /// The session that this claim ended, so that its gateway can be notified. It may be that of a tab
+        /// with another number, which had to make room.
         #[prost(message, optional, tag = "3")]
         pub replaced: ::core::option::Option<super::SessionInfo>,
         /// The highest seq in the mailbox; 0 if it is empty.
@@ -1044,6 +1049,59 @@ pub mod claim_response {
         /// session has ended. Do not repeat the claim, but close its connection.
         #[prost(bool, tag = "13")]
         pub is_overtaken: bool,
+        /// With INVALID, for a claim with `tab_number`. A node of release 0.7.0 refuses it without a reason.
+        #[prost(enumeration = "TabRefusal", tag = "14")]
+        pub tab_refusal: i32,
+    }
+    /// Why a shared connection was refused.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum TabRefusal {
+        Unspecified = 0,
+        /// A device or another tab has this number. Claim again with another one.
+        NumberTaken = 1,
+        /// The user has encryption keys.
+        UserHasKeys = 2,
+        /// The user has the maximum number of devices, and none of them is a tab.
+        TooManyDevices = 3,
+        /// The operator has to run `switchboard cluster upgrade` first.
+        ClusterUpgradeNeeded = 4,
+    }
+    impl TabRefusal {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "TAB_REFUSAL_UNSPECIFIED",
+                Self::NumberTaken => "TAB_REFUSAL_NUMBER_TAKEN",
+                Self::UserHasKeys => "TAB_REFUSAL_USER_HAS_KEYS",
+                Self::TooManyDevices => "TAB_REFUSAL_TOO_MANY_DEVICES",
+                Self::ClusterUpgradeNeeded => "TAB_REFUSAL_CLUSTER_UPGRADE_NEEDED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "TAB_REFUSAL_UNSPECIFIED" => Some(Self::Unspecified),
+                "TAB_REFUSAL_NUMBER_TAKEN" => Some(Self::NumberTaken),
+                "TAB_REFUSAL_USER_HAS_KEYS" => Some(Self::UserHasKeys),
+                "TAB_REFUSAL_TOO_MANY_DEVICES" => Some(Self::TooManyDevices),
+                "TAB_REFUSAL_CLUSTER_UPGRADE_NEEDED" => Some(Self::ClusterUpgradeNeeded),
+                _ => None,
+            }
+        }
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]

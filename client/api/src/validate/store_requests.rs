@@ -42,6 +42,18 @@ impl ack_request::Item {
     }
 }
 
+impl claim_request::Item {
+    /// The device that gets the session. For a shared connection, that is the new tab.
+    #[must_use]
+    pub fn claimed_device(&self) -> Option<v1::DeviceRef> {
+        let mut device = self.device.clone()?;
+        if self.tab_number != 0 {
+            device.device = self.tab_number;
+        }
+        Some(device)
+    }
+}
+
 /// Checks an optional `request_id`: 16 bytes, or none.
 pub fn request_id(id: &[u8]) -> Result<(), ValidationError> {
     if id.is_empty() {
@@ -70,7 +82,14 @@ pub fn enqueue_item(item: &v1::enqueue_request::Item) -> Result<(), ValidationEr
 /// Checks an item of `Claim`, except its push token: an invalid push token must not prevent a
 /// login.
 pub fn claim_item(item: &claim_request::Item) -> Result<(), ValidationError> {
-    device("device", item.device.as_ref()).map(|_| ())
+    if item.tab_number == 0 {
+        return device("device", item.device.as_ref()).map(|_| ());
+    }
+    let is_valid_number = (2..=u16::MAX.into()).contains(&item.tab_number);
+    if destination("device", item.device.as_ref())?.device != 0 || !is_valid_number {
+        return Err(ValidationError::InvalidTab);
+    }
+    Ok(())
 }
 
 /// Checks an item of `Release`.

@@ -9,8 +9,10 @@ use switchboard_api::{
     v1::{ItemStatus, claim_request, claim_response, register_request::Kind, release_request},
 };
 use switchboard_engine::{
-    DeviceId, DirectoryError, Session,
-    directory::backend::{ClaimResult, ConnectionTable, DirectoryFuture, GatewayBackend},
+    DirectoryError, Session, TabRefusal,
+    directory::backend::{
+        ClaimResult, ConnectionClaim, ConnectionTable, DirectoryFuture, GatewayBackend,
+    },
 };
 use switchboard_wire::encode_device;
 use tokio::{sync::watch, time::timeout};
@@ -110,6 +112,35 @@ impl RemoteGateway {
     }
 }
 
+fn encode_claim(claim: &ConnectionClaim<'_>) -> claim_request::Item {
+    let mut device = encode_device(claim.device.clone());
+    let tab_number = if claim.is_shared { std::mem::take(&mut device.device) } else { 0 };
+    claim_request::Item {
+        device: Some(device),
+        tab_number,
+        connection_id: claim.connection_id,
+        token_issued_at_ms: claim.issued_at_ms,
+        push_token: claim.push_token.to_owned(),
+        ..claim_request::Item::default()
+    }
+}
+
+fn decode_tab_refusal(refusal: claim_response::TabRefusal) -> Result<ClaimResult, DirectoryError> {
+    use claim_response::TabRefusal as Encoded;
+    match refusal {
+        Encoded::NumberTaken => Ok(ClaimResult::NoTab(TabRefusal::NumberTaken)),
+        Encoded::UserHasKeys => Ok(ClaimResult::NoTab(TabRefusal::UserHasKeys)),
+        Encoded::TooManyDevices => Ok(ClaimResult::NoTab(TabRefusal::TooManyDevices)),
+        // A node of release 0.7.0 gives no reason.
+        Encoded::ClusterUpgradeNeeded | Encoded::Unspecified => Err(DirectoryError::Rejected {
+            reason: "FORMAT_TOO_OLD".to_owned(),
+            message: "a shared connection needs storage format 10: upgrade all nodes, and run \
+                      `switchboard cluster upgrade`"
+                .to_owned(),
+        }),
+    }
+}
+
 fn no_lease() -> Error {
     error::retryable("UNKNOWN_GATEWAY", "the gateway has no lease".to_owned())
 }
@@ -119,20 +150,9 @@ impl GatewayBackend for RemoteGateway {
         self.incarnation.borrow().is_some()
     }
 
-    fn claim(
-        &self,
-        device: DeviceId,
-        connection_id: u64,
-        issued_at_ms: u64,
-        push_token: &str,
-    ) -> DirectoryFuture<'_, ClaimResult> {
-        let item = claim_request::Item {
-            device: Some(encode_device(device.clone())),
-            connection_id,
-            token_issued_at_ms: issued_at_ms,
-            push_token: push_token.to_owned(),
-            ..claim_request::Item::default()
-        };
+    fn claim(&self, claim: ConnectionClaim<'_>) -> DirectoryFuture<'_, ClaimResult> {
+        let item = encode_claim(&claim);
+        let ConnectionClaim { device, is_shared, connection_id, .. } = claim;
         Box::pin(async move {
             let pending = PendingClaim::new(self.store.calls_for(&device.user));
             let attempt = || self.claim_once(item.clone(), &pending);
@@ -155,6 +175,7 @@ impl GatewayBackend for RemoteGateway {
                     connected_at_ms: 0,
                 })),
                 ItemStatus::Fenced => Ok(ClaimResult::Revoked),
+                ItemStatus::Invalid if is_shared => decode_tab_refusal(claimed.tab_refusal()),
                 ItemStatus::Invalid => Ok(ClaimResult::TooManyDevices),
                 _ if claimed.is_overtaken => Err(DirectoryError::Unavailable {
                     message: "the device has connected again while this login waited".to_owned(),

@@ -49,7 +49,7 @@ impl PendingClaim {
     /// `Retryable` if too many claims wait for the node.
     pub async fn attempt(&self, claim: SessionClaim) -> Result<claim_response::Result, Error> {
         let SessionClaim { gateway_id, incarnation, item } = claim;
-        let device = item.device.clone().unwrap_or_default();
+        let device = item.claimed_device().unwrap_or_default();
         let queues = self.calls.client.core().queues_for(&device.user);
         let claim = ClaimId { device, gateway_id, incarnation, connection_id: item.connection_id };
         let size = CallSize::new(1, item.encoded_len());

@@ -7,6 +7,7 @@ use parking_lot::RwLock;
 use super::{
     access::AccessTable,
     logins::ShardLogins,
+    tabs,
     user_map::UserMap,
     users::{DeviceKeys, KeyClaim, MailboxHistory, QueuedMessage, StoredDeviceList},
 };
@@ -52,10 +53,12 @@ impl ShardDeviceKeys<'_> {
     ) -> CommandStatus {
         let record = DeviceKeys::build_record(context.position, record, command.keys.len());
         self.users.write(&command.device.user, |user| {
-            if !user.view().has_device(command.device.device) {
+            let number = command.device.device;
+            if !user.view().has_device(number) || tabs::is_tab(user.view(), number) {
                 return CommandStatus::Invalid;
             }
-            let mut device = user.device_or_insert(command.device.device);
+            tabs::for_each_tab(user, |tab| tabs::end_tab(tab, context, &command.device.user));
+            let mut device = user.device_or_insert(number);
             let old = device.view().keys();
             // A repeated command must not make assigned keys available again.
             if !old.as_ref().is_some_and(|keys| keys.has_same_crc_and_length(&record)) {

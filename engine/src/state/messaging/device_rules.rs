@@ -12,15 +12,36 @@
 use smallvec::SmallVec;
 
 use super::{
+    tabs::find_oldest_tab,
     user_map::{DeviceView, UserView},
     users::Mailbox,
 };
 use crate::{MessageKind, PRIMARY_DEVICE, Rules, limits::UNLINKED_DEVICE_IDLE_MS};
 
 /// Whether a device gets a message for all devices of its user. `is_for_list`: the message was
-/// encrypted for the listed devices.
+/// encrypted for the listed devices. A tab gets only copies.
 pub(super) fn is_receiver(device: DeviceView<'_>, is_for_list: bool) -> bool {
+    if device.is_tab() {
+        return false;
+    }
     !device.is_unlisted() || (!is_for_list && !device.has_keys() && device.last_seen_ms() > 0)
+}
+
+/// The tab that has to end before `number` can be claimed: the one that holds this number, or the
+/// oldest one at the limit of devices.
+#[inline]
+pub(super) fn find_tab_to_replace<'a>(
+    user: UserView<'a>,
+    number: u16,
+    rules: &Rules,
+) -> Option<DeviceView<'a>> {
+    if let Some(device) = user.device(number) {
+        return device.is_tab().then_some(device);
+    }
+    if user.has_device(number) || user.device_count() < usize::from(rules.devices_max) {
+        return None;
+    }
+    find_oldest_tab(user)
 }
 
 /// The devices that a claim removes. It decides first, so that the user keeps a record meanwhile.
@@ -43,8 +64,9 @@ impl DeviceRemovals {
         removals
     }
 
+    /// Leaves out tabs.
     fn remaining<'a>(&self, user: UserView<'a>) -> impl Iterator<Item = DeviceView<'a>> {
-        user.devices().filter(|device| !self.numbers.contains(&device.number()))
+        user.devices().filter(|it| !it.is_tab() && !self.numbers.contains(&it.number()))
     }
 
     /// Checks that the user may have this device. At the limit, a new device evicts one that was never

@@ -21,7 +21,7 @@ use crate::{
     ALL_DEVICES, DeviceId, PRIMARY_DEVICE, Session, ShardRange, ValueKey,
     command::{Claim, ClaimWithToken, Erase, Revoke},
     format::FORMAT_LASTING_REVOCATIONS,
-    reply::{ClaimReply, CommandStatus, EraseReply, RevokeReply},
+    reply::{ClaimReply, CommandStatus, EraseReply, Reply, RevokeReply},
     state::{ApplyContext, GroupHeader, values::ValueState},
 };
 
@@ -59,22 +59,47 @@ impl ShardLogins<'_> {
         self.sessions().claim(context, claim)
     }
 
+    /// Answers `ClaimShared`.
+    #[inline(never)]
+    pub(in crate::state) fn claim_tab(
+        &self,
+        context: &ApplyContext,
+        command: &ClaimWithToken,
+        mailboxes: &ShardMailboxes<'_>,
+    ) -> Reply {
+        let ClaimWithToken { claim, token_issued_at_ms } = command;
+        let primary = DeviceId::new(claim.device.user.clone(), PRIMARY_DEVICE);
+        if *token_issued_at_ms > 0 && self.is_revoked(&primary, *token_issued_at_ms) {
+            return Reply::Claimed(ClaimReply::refused(CommandStatus::Fenced));
+        }
+        // Otherwise a repeat would find its number taken, and the gateway would open a second tab.
+        if claim.connection_id != 0
+            && let Some(first) = self.answer_repeated_claim(claim, mailboxes)
+        {
+            return Reply::Repeat(Box::new(Reply::Claimed(first)));
+        }
+        self.sessions().claim_tab(context, claim).map_or_else(Reply::TabRefused, Reply::Claimed)
+    }
+
     pub(crate) fn answer_repeated_claim(
         &self,
         claim: &Claim,
         mailboxes: &ShardMailboxes<'_>,
     ) -> Option<ClaimReply> {
         let device = &claim.device;
-        let session = self.users.read(&device.user, |user| {
+        let (session, login_number) = self.users.read(&device.user, |user| {
             let known = user.device(device.device)?;
-            let keeps_token =
-                claim.push_token.is_empty() || known.push_token() == Some(&claim.push_token);
-            if keeps_token { known.session() } else { None }
+            // Tabs share their token, so another one may have changed it since.
+            let keeps_token = claim.push_token.is_empty()
+                || known.is_tab()
+                || known.push_token() == Some(&claim.push_token);
+            if keeps_token { Some((known.session()?, known.login_number())) } else { None }
         })?;
+        let login = DeviceId::new(device.user.clone(), login_number);
         let is_same_connection = session.connection_id == claim.connection_id
             && session.gateway_id == claim.gateway_id
             && session.incarnation == claim.incarnation;
-        if !is_same_connection || self.revocations.read().has_revoked_after(device, session.epoch) {
+        if !is_same_connection || self.revocations.read().has_revoked_after(&login, session.epoch) {
             return None;
         }
         let mailbox = mailboxes.stat(device, 0);
@@ -90,10 +115,11 @@ impl ShardLogins<'_> {
     #[inline(never)]
     pub(in crate::state) fn revoke(&self, context: &ApplyContext, command: &Revoke) -> RevokeReply {
         let is_lasting = context.has_format(FORMAT_LASTING_REVOCATIONS);
-        if !self.add_revocation(context, &command.device, is_lasting) {
+        let device = self.sessions().find_login_device(&command.device);
+        if !self.add_revocation(context, &device, is_lasting) {
             return RevokeReply::refused(CommandStatus::Overloaded);
         }
-        let sessions = self.sessions_claimed_before(&command.device, context.position.get());
+        let sessions = self.sessions_claimed_before(&device, context.position.get());
         RevokeReply { status: CommandStatus::Ok, revoked_at_ms: context.unix_ms, sessions }
     }
 
@@ -177,11 +203,8 @@ impl ShardLogins<'_> {
         device: &DeviceId,
         position: u64,
     ) -> SmallVec<[Session; 1]> {
-        let mut sessions = self.sessions().locate(&device.user).sessions;
-        sessions.retain(|session| {
-            let is_addressed = [ALL_DEVICES, session.device.device].contains(&device.device);
-            is_addressed && session.epoch < position
-        });
+        let mut sessions = self.sessions().sessions_for(device);
+        sessions.retain(|session| session.epoch < position);
         sessions
     }
 

@@ -25,12 +25,12 @@ use parking_lot::{Mutex, RwLock};
 use super::{
     access::AccessTable,
     dedup::Dedup,
-    history,
+    history, tabs,
     user_map::{UserMap, UserView},
     users::Mailbox,
 };
 use crate::{
-    AccessPolicy, Rules,
+    AccessPolicy, PRIMARY_DEVICE, Rules,
     command::{Ack, Purge},
     limits::{EXPIRY_SLOT_MS, USER_BUCKETS},
     reply::{AckReply, CommandStatus, PurgeReply},
@@ -75,6 +75,10 @@ impl ShardMailboxes<'_> {
             }
             context.drop_expired(&mut device);
             history::record_ack(&mut device, command, &context.rules, context.format);
+            if device.view().is_tab() {
+                tabs::ack_for_primary(user, command);
+                device = user.device_or_insert(command.device.device);
+            }
             device.change_mailbox(|mailbox| {
                 let tail = mailbox.tail();
                 let removed = mailbox.ack(command.up_to_seq.min(tail), &command.seqs);
@@ -89,6 +93,9 @@ impl ShardMailboxes<'_> {
     #[inline(never)]
     pub(in crate::state) fn purge(&self, context: &ApplyContext, command: &Purge) -> PurgeReply {
         self.users.write(&command.device.user, |user| {
+            if command.device.device == PRIMARY_DEVICE {
+                tabs::for_each_tab(user, |tab| _ = tab.change_mailbox(Mailbox::clear));
+            }
             let Some(mut device) = user.device(command.device.device) else {
                 return PurgeReply { status: CommandStatus::Ok, messages: 0, bytes: 0 };
             };

@@ -3,6 +3,7 @@
 //! | command | effect |
 //! |---|---|
 //! | `Claim` | starts a session; the newest claim wins |
+//! | `ClaimShared` | starts a session beside the others, as a new tab |
 //! | `Release` | ends a session |
 //! | `Unregister` | removes a device |
 //! | `ForgetPushToken` | removes a push token that no longer wakes its device |
@@ -14,15 +15,16 @@
 mod locate;
 
 use super::{
-    device_rules::DeviceRemovals,
+    device_rules::{DeviceRemovals, find_tab_to_replace},
+    tabs,
     user_map::{DeviceView, DeviceWriter, UserMap, UserView, UserWriter},
     users::{Mailbox, SessionRecord},
 };
 use crate::{
-    FORMAT_LISTED_DEVICES,
+    FORMAT_LISTED_DEVICES, PRIMARY_DEVICE, Session,
     command::{Claim, ForgetPushToken, Release, Sweep, Unregister},
     limits::{SWEEP_SESSIONS_MAX, USER_BUCKETS},
-    reply::{ClaimReply, CommandStatus, ReleaseReply, SweepReply, UnregisterReply},
+    reply::{ClaimReply, CommandStatus, ReleaseReply, SweepReply, TabRefusal, UnregisterReply},
     state::ApplyContext,
 };
 
@@ -37,6 +39,11 @@ impl ShardSessions<'_> {
     pub(in crate::state) fn claim(&self, context: &ApplyContext, command: &Claim) -> ClaimReply {
         let number = command.device.device;
         self.users.write_hashed(&command.device.user, context.hashes.user, |user| {
+            // A user with tabs has no keys, and so no unlinked devices.
+            if let Some(replaced) = replace_tab(user, context, command) {
+                let reply = begin_session(user, context, command, &DeviceRemovals::default());
+                return ClaimReply { replaced: Some(replaced), ..reply };
+            }
             let mut removals = DeviceRemovals::of_unlinked(user.view(), number, context.unix_ms);
             let reply = match removals.admit(user.view(), number, context.unix_ms, &context.rules) {
                 Some(evicted_device) => ClaimReply {
@@ -49,6 +56,30 @@ impl ShardSessions<'_> {
                 user.remove_device(*removed);
             }
             reply
+        })
+    }
+
+    /// The device of `command` has the number of the new tab.
+    #[inline(never)]
+    pub(in crate::state) fn claim_tab(
+        &self,
+        context: &ApplyContext,
+        command: &Claim,
+    ) -> Result<ClaimReply, TabRefusal> {
+        let number = command.device.device;
+        self.users.write_hashed(&command.device.user, context.hashes.user, |user| {
+            tabs::check_new_tab(user.view(), number)?;
+            let is_at_limit = user.view().device_count() >= usize::from(context.rules.devices_max);
+            let replaced = replace_tab(user, context, command);
+            if is_at_limit && replaced.is_none() {
+                return Err(TabRefusal::TooManyDevices);
+            }
+            tabs::add_tab(user, context, number);
+            if !command.push_token.is_empty() {
+                user.device_or_insert(PRIMARY_DEVICE).set_push_token(Some(&command.push_token));
+            }
+            let reply = set_session(&mut user.device_or_insert(number), context, command);
+            Ok(ClaimReply { replaced, ..reply })
         })
     }
 
@@ -87,13 +118,20 @@ impl ShardSessions<'_> {
     }
 
     #[inline(never)]
-    pub(in crate::state) fn unregister(&self, command: &Unregister) -> UnregisterReply {
+    pub(in crate::state) fn unregister(
+        &self,
+        context: &ApplyContext,
+        command: &Unregister,
+    ) -> UnregisterReply {
         let name = &command.device.user;
         let number = command.device.device;
         self.users.write(name, |user| {
             let session = user.view().device(number).and_then(DeviceView::session);
             let messages = user.view().mailbox(number).usage().messages;
             user.remove_device(number);
+            if number == PRIMARY_DEVICE {
+                tabs::for_each_tab(user, |tab| tabs::end_tab(tab, context, name));
+            }
             UnregisterReply {
                 status: CommandStatus::Ok,
                 session: session.map(|session| session.to_session(name, number)),
@@ -140,6 +178,19 @@ impl ShardSessions<'_> {
     }
 }
 
+/// Removes the tab that is in the way of a claim, and returns its session.
+#[inline]
+fn replace_tab(
+    user: &mut UserWriter<'_>,
+    context: &ApplyContext,
+    command: &Claim,
+) -> Option<Session> {
+    let tab = find_tab_to_replace(user.view(), command.device.device, &context.rules)?;
+    let session = tab.session()?.to_session(&command.device.user, tab.number());
+    user.remove_device(session.device.device);
+    Some(session)
+}
+
 fn begin_session(
     user: &mut UserWriter<'_>,
     context: &ApplyContext,
@@ -156,6 +207,16 @@ fn begin_session(
     if !command.push_token.is_empty() {
         device.set_push_token(Some(&command.push_token));
     }
+    set_session(&mut device, context, command)
+}
+
+#[inline]
+fn set_session(
+    device: &mut DeviceWriter<'_, '_>,
+    context: &ApplyContext,
+    command: &Claim,
+) -> ClaimReply {
+    let number = command.device.device;
     let session = SessionRecord {
         gateway_id: command.gateway_id,
         incarnation: command.incarnation,
@@ -181,8 +242,8 @@ fn begin_session(
 /// The device must have a session.
 fn end_session(device: &mut DeviceWriter<'_, '_>, now_ms: u64) {
     device.set_offline(now_ms);
-    if device.view().is_erased() {
-        // Removes the messages that arrived after the user was erased.
+    // Without its messages, such a device is removed. An erased one may have got new ones.
+    if device.view().is_erased() || device.view().is_tab() {
         device.change_mailbox(Mailbox::clear);
     }
 }

@@ -58,7 +58,7 @@ mod tests {
     use std::cell::Cell;
 
     use super::*;
-    use crate::{ManualClock, store::threads::wake_channel};
+    use crate::{ManualClock, store::committer::wake_channel};
 
     /// Returns a gatherer that waits for one more call, after two callers have taken turns.
     fn begin_trial(arrivals: Receiver<()>) -> CallGatherer {

@@ -10,13 +10,14 @@ use bytes::Bytes;
 pub use super::{
     changed_users::{ChangedUsers, UserMark},
     connection_table::{ConnectionSignal, ConnectionTable, LocalGateways, SessionChange},
+    fetched_pages::{FetchedPage, FetchedPages},
     watch_index::{WatchIndex, WatchedUser},
 };
 use super::{
     error::DirectoryError,
     types::{DeviceSession, DeviceStatus, SenderRule},
 };
-use crate::{AccessPolicy, DeviceId, Enqueue, Page, Session};
+use crate::{AccessPolicy, Ack, DeviceId, Enqueue, Session, TabRefusal};
 
 pub type DirectoryFuture<'a, T> =
     Pin<Box<dyn Future<Output = Result<T, DirectoryError>> + Send + 'a>>;
@@ -30,11 +31,38 @@ pub enum EnqueueResult {
     UnknownDevice,
 }
 
+pub struct ConnectionClaim<'a> {
+    /// For a shared connection, this has the number of the new tab.
+    pub device: DeviceId,
+    pub is_shared: bool,
+    pub connection_id: u64,
+    pub issued_at_ms: u64,
+    /// That of a [`Claim`](crate::Claim).
+    pub push_token: &'a str,
+}
+
 #[derive(Debug)]
 pub enum ClaimResult {
     Claimed(Session),
     Revoked,
     TooManyDevices,
+    NoTab(TabRefusal),
+}
+
+#[derive(Debug)]
+pub struct PageRequest {
+    pub device: DeviceId,
+    pub after_seq: u64,
+    /// The page has to include all changes up to this position.
+    pub position: u64,
+    pub limits: PageLimits,
+}
+
+/// A page has at least one message, if any waits.
+#[derive(Clone, Copy, Debug)]
+pub struct PageLimits {
+    pub messages_max: usize,
+    pub bytes_max: usize,
 }
 
 pub trait DirectoryBackend: Send + Sync {
@@ -53,16 +81,15 @@ pub trait DirectoryBackend: Send + Sync {
     /// The messages of one device to one user are stored in the order in which their futures are first
     /// polled, even if a future is dropped later.
     fn enqueue(&self, message: Enqueue, is_from_user: bool) -> DirectoryFuture<'_, EnqueueResult>;
-    /// Reads a page that includes all changes up to `position`. The future may stay unpolled for long,
-    /// and must not hold up other calls meanwhile.
+    /// Reads a page into `pages`. The future may stay unpolled for long, and must not hold up other
+    /// calls meanwhile.
     fn fetch(
         self: Arc<Self>,
-        device: DeviceId,
-        after_seq: u64,
-        position: u64,
-    ) -> DirectoryFuture<'static, Page>;
-    /// Removes one message. Returns false if the device has no session with `epoch`.
-    fn ack(&self, device: DeviceId, epoch: u64, seq: u64) -> DirectoryFuture<'_, bool>;
+        request: PageRequest,
+        pages: Arc<FetchedPages>,
+    ) -> DirectoryFuture<'static, FetchedPage>;
+    /// Returns false if the device has no session with the ack's epoch.
+    fn ack(&self, ack: Ack) -> DirectoryFuture<'_, bool>;
     fn locate(&self, user: Bytes) -> DirectoryFuture<'_, Vec<DeviceSession>>;
     fn presence(&self) -> &dyn PresenceBackend;
     /// Returns the Unix time of the revocation, once the revoked sessions have ended.
@@ -99,15 +126,8 @@ pub trait PresenceBackend {
 
 pub trait GatewayBackend: Send + Sync {
     fn has_lease(&self) -> bool;
-    /// If the future fails or is dropped, its session is released in the background. `push_token` is
-    /// that of a [`Claim`](crate::Claim).
-    fn claim(
-        &self,
-        device: DeviceId,
-        connection_id: u64,
-        issued_at_ms: u64,
-        push_token: &str,
-    ) -> DirectoryFuture<'_, ClaimResult>;
+    /// If the future fails or is dropped, its session is released in the background.
+    fn claim(&self, claim: ConnectionClaim<'_>) -> DirectoryFuture<'_, ClaimResult>;
     /// Begins at once, and goes on if the future is dropped.
     fn release(&self, session: Session) -> DirectoryFuture<'static, ()>;
     /// Called when a connection has left the table, even if its claim was never answered.

@@ -138,6 +138,25 @@ impl Gateway {
         wait(self.0.connect_with_push_token(device, issued_at, push_token)).map(Connection)
     }
 
+    /// See [`Gateway::connect_shared`](super::Gateway::connect_shared).
+    pub fn connect_shared(
+        &self,
+        user: impl AsRef<[u8]>,
+        issued_at: SystemTime,
+    ) -> Result<Connection, DirectoryError> {
+        wait(self.0.connect_shared(user, issued_at)).map(Connection)
+    }
+
+    /// See [`Gateway::connect_shared_with_push_token`](super::Gateway::connect_shared_with_push_token).
+    pub fn connect_shared_with_push_token(
+        &self,
+        user: impl AsRef<[u8]>,
+        issued_at: SystemTime,
+        push_token: &str,
+    ) -> Result<Connection, DirectoryError> {
+        wait(self.0.connect_shared_with_push_token(user, issued_at, push_token)).map(Connection)
+    }
+
     /// See [`Gateway::close`](super::Gateway::close).
     pub fn close(self) -> Result<(), DirectoryError> {
         wait(self.0.close())
@@ -202,6 +221,11 @@ impl Connection {
     /// See [`Connection::ack`](super::Connection::ack).
     pub fn ack(&self, message: &Message) -> Result<(), DirectoryError> {
         wait(self.0.ack(message))
+    }
+
+    /// See [`Connection::ack_up_to`](super::Connection::ack_up_to).
+    pub fn ack_up_to(&self, seq: u64) -> Result<(), DirectoryError> {
+        wait(self.0.ack_up_to(seq))
     }
 
     /// See [`Connection::end_reason`](super::Connection::end_reason).

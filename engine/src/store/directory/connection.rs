@@ -1,10 +1,12 @@
-//! A gateway and its connections. Each connection reads the mailbox of one device, page by page.
+//! The connection of one device: its session, its messages and their acknowledgements.
 
 use std::{
-    collections::VecDeque,
     fmt,
     pin::pin,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, SystemTime},
 };
 
@@ -16,108 +18,28 @@ use futures_util::{
 
 use super::{
     Directory,
-    backend::{ClaimResult, DirectoryBackend, DirectoryFuture, GatewayBackend},
+    backend::{ClaimResult, ConnectionClaim, PageLimits},
     checks,
-    connection_table::{ConnectionSignal, ConnectionTable},
+    connection_table::ConnectionSignal,
     error::{ConnectionEnd, DirectoryError},
+    handed_out::HandedOutSeqs,
+    mailbox_reader::{MailboxReader, MailboxSource},
+    registered_gateway::RegisteredGateway,
     types::{Devices, Message, SendOutcome},
 };
-use crate::{DeviceId, Page, Session, StoredMessage};
+use crate::{Ack, DeviceId, PRIMARY_DEVICE, Session, TabRefusal};
 
-/// Holds the connections of devices. It is registered until it is closed, or until all its clones and
-/// connections are dropped. If its process dies, its devices count as offline: in a cluster, after the
-/// lease of 10 s.
-///
-/// The lease is renewed in the background. If that fails for about 7 s, all connections end with
-/// [`LeaseLost`](ConnectionEnd::LeaseLost), and the gateway registers again.
-#[derive(Clone)]
-pub struct Gateway(Arc<RegisteredGateway>);
+/// Tabs get numbers from here on, far above those that applications give their devices.
+const TAB_NUMBER_MIN: u16 = 0x8000;
 
-impl fmt::Debug for Gateway {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Gateway({:?})", self.name())
-    }
-}
-
-impl Gateway {
-    pub(super) async fn open(directory: Directory, name: &str) -> Result<Self, DirectoryError> {
-        directory.check_process()?;
-        let open = OpenTable { table: directory.backend.gateways().add(name)?, directory };
-        let backend = open.directory.backend.clone().register(open.table.clone()).await?;
-        Ok(Self(Arc::new(RegisteredGateway { backend, open })))
-    }
-
-    /// The name that was given to [`Directory::gateway`].
-    #[must_use]
-    pub fn name(&self) -> &str {
-        self.0.open.table.name()
-    }
-
-    /// False while the gateway registers again, and after it was closed. Report it to your load
-    /// balancer.
-    #[must_use]
-    pub fn has_lease(&self) -> bool {
-        !self.0.open.table.is_closed() && self.0.backend.has_lease()
-    }
-
-    /// Records that a device, such as `("alice", 1)`, is connected here, and ends its older connection
-    /// at any gateway. The caller has checked the device's login.
-    ///
-    /// `issued_at` is the time at which that login was issued, such as the `iat` of a token. With the
-    /// present time in its place, no revocation would keep the device out.
-    ///
-    /// # Errors
-    /// [`DirectoryError::LoginRevoked`], or [`DirectoryError::InvalidLoginTime`] after 30 days.
-    pub async fn connect(
-        &self,
-        device: impl Into<DeviceId>,
-        issued_at: SystemTime,
-    ) -> Result<Connection, DirectoryError> {
-        Connection::open(&self.0, device.into(), issued_at, "").await
-    }
-
-    /// Like [`Self::connect`], and stores the token with which a cluster's chat processes wake the
-    /// device while it is offline. An empty token removes the stored one; `connect` keeps it.
-    ///
-    /// # Errors
-    /// Also [`DirectoryError::InvalidPushToken`].
-    pub async fn connect_with_push_token(
-        &self,
-        device: impl Into<DeviceId>,
-        issued_at: SystemTime,
-        push_token: &str,
-    ) -> Result<Connection, DirectoryError> {
-        let push_token = checks::convert_push_token(push_token)?;
-        Connection::open(&self.0, device.into(), issued_at, push_token).await
-    }
-
-    /// Ends all connections, also those made through clones. Their devices count as offline at once.
-    /// If a cluster does not answer within 3 s, they do so when the lease has ended.
-    pub async fn close(self) -> Result<(), DirectoryError> {
-        self.0.open.directory.check_process()?;
-        self.0.open.table.close();
-        self.0.backend.deregister().await
-    }
-}
-
-/// A gateway's table in its directory. Dropping it closes the table.
-struct OpenTable {
-    table: Arc<ConnectionTable>,
-    directory: Directory,
-}
-
-impl Drop for OpenTable {
-    fn drop(&mut self) {
-        if self.directory.check_process().is_ok() {
-            self.table.close();
-        }
-    }
-}
-
-/// What the clones of a gateway and its connections share.
-struct RegisteredGateway {
-    backend: Box<dyn GatewayBackend>,
-    open: OpenTable,
+/// What a caller asks of [`Connection::open`].
+pub(super) struct DeviceLogin<'a> {
+    /// The primary device, if the connection is shared.
+    pub(super) device: DeviceId,
+    pub(super) is_shared: bool,
+    pub(super) issued_at: SystemTime,
+    /// `None` keeps the stored token.
+    pub(super) push_token: Option<&'a str>,
 }
 
 /// A place in the gateway's table. Dropping it releases its session.
@@ -131,10 +53,10 @@ struct TableEntry {
 
 impl Drop for TableEntry {
     fn drop(&mut self) {
-        if self.gateway.open.directory.check_process().is_err() {
+        if self.gateway.directory().check_process().is_err() {
             return;
         }
-        self.gateway.open.table.remove(self.signal.id());
+        self.gateway.table().remove(self.signal.id());
         self.gateway.backend.note_disconnect(&self.user);
         let is_replaced = self.signal.end_reason() == Some(ConnectionEnd::Replaced);
         if self.needs_release
@@ -146,13 +68,18 @@ impl Drop for TableEntry {
     }
 }
 
-/// The session of a device at a [`Gateway`]. Dropping it releases the session in the
+/// The session of a device at a [`Gateway`](super::Gateway). Dropping it releases the session in the
 /// background. Several tasks can use it at once, for example through an `Arc`.
 pub struct Connection {
     entry: TableEntry,
     session: Session,
+    is_shared: bool,
+    /// True from the first call of `next` on.
+    has_begun_reading: AtomicBool,
     /// Held while a call of `next` waits for its message.
     reader: Mutex<MailboxReader>,
+    /// The lock is held to add or to look up a seq.
+    handed_out: parking_lot::Mutex<HandedOutSeqs>,
 }
 
 impl fmt::Debug for Connection {
@@ -162,52 +89,84 @@ impl fmt::Debug for Connection {
 }
 
 impl Connection {
-    async fn open(
+    pub(super) async fn open(
         gateway: &Arc<RegisteredGateway>,
-        device: DeviceId,
-        issued_at: SystemTime,
-        push_token: &str,
+        login: DeviceLogin<'_>,
     ) -> Result<Self, DirectoryError> {
-        gateway.open.directory.check_process()?;
-        checks::check_user(&device.user)?;
-        checks::check_sender(&device)?;
-        let now_ms = gateway.open.directory.backend.now_ms();
-        let issued_at_ms = checks::convert_login_time(issued_at, now_ms)?;
+        let push_token = login.push_token.map_or(Ok(""), checks::convert_push_token)?;
+        gateway.directory().check_process()?;
+        checks::check_user(&login.device.user)?;
+        checks::check_sender(&login.device)?;
+        let now_ms = gateway.directory().backend.now_ms();
+        let issued_at_ms = checks::convert_login_time(login.issued_at, now_ms)?;
         loop {
-            let connection = Self::claim(gateway, device.clone(), issued_at_ms, push_token).await?;
-            // The lease was lost during the claim, and the gateway registers again.
-            if connection.end_reason() != Some(ConnectionEnd::LeaseLost) {
+            let claimed = Self::claim(gateway, &login, issued_at_ms, push_token).await?;
+            // If the lease was lost during the claim, the gateway registers again.
+            if let Some(connection) = claimed
+                && connection.end_reason() != Some(ConnectionEnd::LeaseLost)
+            {
                 return Ok(connection);
             }
         }
     }
 
+    /// Returns `None` if the number that it has drawn for a tab is taken.
     async fn claim(
         gateway: &Arc<RegisteredGateway>,
-        device: DeviceId,
+        login: &DeviceLogin<'_>,
         issued_at_ms: u64,
         push_token: &str,
-    ) -> Result<Self, DirectoryError> {
-        let signal = gateway.open.table.add()?;
+    ) -> Result<Option<Self>, DirectoryError> {
+        let is_shared = login.is_shared;
+        let device = login.device.clone();
+        let number = if is_shared { draw_tab_number()? } else { device.device };
+        let signal = gateway.table().add()?;
+        let claim = ConnectionClaim {
+            device: DeviceId::new(device.user.clone(), number),
+            is_shared,
+            connection_id: signal.id(),
+            issued_at_ms,
+            push_token,
+        };
         let user = device.user.clone();
         let entry = TableEntry { gateway: gateway.clone(), signal, user, needs_release: true };
-        let claim =
-            gateway.backend.claim(device.clone(), entry.signal.id(), issued_at_ms, push_token);
-        let session = match claim.await? {
+        let session = match gateway.backend.claim(claim).await? {
             ClaimResult::Claimed(session) => session,
             ClaimResult::Revoked => return Err(DirectoryError::LoginRevoked { device }),
-            ClaimResult::TooManyDevices => return Err(DirectoryError::TooManyDevices { device }),
+            ClaimResult::TooManyDevices | ClaimResult::NoTab(TabRefusal::TooManyDevices) => {
+                return Err(DirectoryError::TooManyDevices { device });
+            }
+            ClaimResult::NoTab(TabRefusal::UserHasKeys) => {
+                return Err(DirectoryError::UserHasKeys { user: device.user.into() });
+            }
+            ClaimResult::NoTab(TabRefusal::NumberTaken) => return Ok(None),
         };
         let has_gap = entry.signal.establish(session.clone());
-        let connection = Self { entry, session, reader: Mutex::default() };
+        let connection = Self {
+            entry,
+            session,
+            is_shared,
+            has_begun_reading: AtomicBool::new(false),
+            reader: Mutex::default(),
+            handed_out: parking_lot::Mutex::default(),
+        };
         if has_gap {
             connection.check_session().await?;
         }
-        Ok(connection)
+        Ok(Some(connection))
+    }
+
+    fn mailbox_source(&self) -> MailboxSource<'_> {
+        MailboxSource {
+            backend: &self.directory().backend,
+            pages: &self.entry.gateway.pages,
+            device: self.device(),
+            signal: &self.entry.signal,
+        }
     }
 
     fn directory(&self) -> &Directory {
-        &self.entry.gateway.open.directory
+        self.entry.gateway.directory()
     }
 
     /// Ends this connection unless the store still has its session.
@@ -223,7 +182,7 @@ impl Connection {
         Err(DirectoryError::ConnectionEnded { device: self.device().clone(), reason })
     }
 
-    /// The connected device.
+    /// The connected device. A shared connection has a temporary number, which no message can address.
     #[must_use]
     pub fn device(&self) -> &DeviceId {
         &self.session.device
@@ -268,30 +227,61 @@ impl Connection {
         ttl: Duration,
     ) -> Result<SendOutcome, DirectoryError> {
         self.check_open()?;
-        self.directory().send_with_ttl(self.device().clone(), id, to, body, ttl).await
+        let mut sender = self.device().clone();
+        if self.is_shared {
+            // A message that is sent again after a reconnect has to count as a repeat.
+            sender.device = PRIMARY_DEVICE;
+        }
+        self.directory().send_with_ttl(sender, id, to, body, ttl).await
     }
 
     /// Waits for the next message, beginning with all that no earlier connection has acknowledged.
     /// Returns `None` once the connection has ended. Nothing is lost if the future is dropped.
     pub async fn next(&self) -> Result<Option<Message>, DirectoryError> {
-        self.directory().check_process()?;
-        let signal = &self.entry.signal;
+        self.has_begun_reading.store(true, Ordering::Relaxed);
         let read = async {
             let mut reader = self.reader.lock().await;
-            reader.read(&self.directory().backend, self.device(), signal).await
+            let stored = reader.read(self.mailbox_source()).await?;
+            self.handed_out.lock().add(stored.seq);
+            Ok(Message { stored, connection_id: self.entry.signal.id() })
         };
+        self.read_unless_ended(pin!(read)).await
+    }
+
+    /// Waits until [`Self::next_page`] may have messages. Returns false once the connection has ended.
+    #[doc(hidden)]
+    pub async fn wait_for_mail(&self) -> Result<bool, DirectoryError> {
+        let wait = async { self.reader.lock().await.wait_for_mail(&self.entry.signal).await };
+        Ok(self.read_unless_ended(pin!(wait)).await?.is_some())
+    }
+
+    /// For a caller with a window of its own: makes at most one fetch, and returns all its messages.
+    /// Acknowledge them by their seqs. If the future is dropped, the next call returns that fetch.
+    #[doc(hidden)]
+    pub async fn next_page(&self, limits: PageLimits) -> Result<Vec<Message>, DirectoryError> {
+        let read =
+            async { self.reader.lock().await.read_page(self.mailbox_source(), limits).await };
+        let page = self.read_unless_ended(pin!(read)).await?.unwrap_or_default();
+        let connection_id = self.entry.signal.id();
+        Ok(page.into_iter().map(|stored| Message { stored, connection_id }).collect())
+    }
+
+    async fn read_unless_ended<T>(
+        &self,
+        read: impl Future<Output = Result<T, DirectoryError>> + Unpin,
+    ) -> Result<Option<T>, DirectoryError> {
+        self.directory().check_process()?;
         if self.end_reason().is_some() {
             return Ok(None);
         }
-        let stored = match select(pin!(read), pin!(self.ended())).await {
-            Either::Left((stored, _)) => stored,
-            Either::Right(_) => return Ok(None),
+        let Either::Left((result, _)) = select(read, pin!(self.ended())).await else {
+            return Ok(None);
         };
         // A fetch that was in flight at a revocation can have later messages.
         if self.end_reason().is_some() {
             return Ok(None);
         }
-        Ok(Some(Message { stored: stored?, connection_id: signal.id() }))
+        result.map(Some)
     }
 
     /// Removes this message alone from the mailbox. Call it when the device has confirmed the message:
@@ -304,14 +294,69 @@ impl Connection {
         if message.connection_id != self.entry.signal.id() {
             return Err(DirectoryError::NotHandedOut { device: self.device().clone(), seq });
         }
-        self.ack_seq(seq).await
+        self.ack_seq(seq).await?;
+        self.handed_out.lock().note_ack(seq);
+        Ok(())
+    }
+
+    /// Removes the message with this seq, and all before it.
+    ///
+    /// Before the first [`Self::next`], pass the last seq that the device has got from an earlier
+    /// connection, such as a `Last-Event-ID`. A seq that is not in the mailbox is then ignored.
+    ///
+    /// # Errors
+    /// After the first `next`, [`DirectoryError::NotHandedOut`] for a seq that is not from this
+    /// connection.
+    pub async fn ack_up_to(&self, seq: u64) -> Result<(), DirectoryError> {
+        self.check_open()?;
+        if !self.has_begun_reading.load(Ordering::Relaxed) {
+            return self.ack_earlier_messages(seq).await;
+        }
+        {
+            let handed_out = self.handed_out.lock();
+            if handed_out.is_closed(seq) {
+                return Ok(());
+            } else if !handed_out.is_open(seq) {
+                return Err(DirectoryError::NotHandedOut { device: self.device().clone(), seq });
+            }
+        }
+        self.ack_seqs_up_to(seq).await?;
+        self.handed_out.lock().note_ack_up_to(seq);
+        Ok(())
+    }
+
+    async fn ack_earlier_messages(&self, seq: u64) -> Result<(), DirectoryError> {
+        let Some(after_seq) = seq.checked_sub(1) else { return Ok(()) };
+        let one_message = PageLimits { messages_max: 1, bytes_max: 1 };
+        let source = self.mailbox_source();
+        // The gateway may drop the page before this task runs again.
+        let next = loop {
+            let mut page = source.fetch(after_seq, self.session.epoch, one_message).await?;
+            if page.is_finished() {
+                return Ok(());
+            } else if let Some(first) = page.take_first() {
+                break first;
+            }
+        };
+        if next.seq == seq { self.ack_seqs_up_to(seq).await } else { Ok(()) }
     }
 
     /// Like [`Self::ack`], for a caller that keeps only the seqs that this connection has handed out.
     #[doc(hidden)]
     pub async fn ack_seq(&self, seq: u64) -> Result<(), DirectoryError> {
+        self.remove_messages(0, vec![seq]).await
+    }
+
+    /// Like [`Self::ack_up_to`], for a caller that has checked that the seq was handed out.
+    #[doc(hidden)]
+    pub async fn ack_seqs_up_to(&self, seq: u64) -> Result<(), DirectoryError> {
+        self.remove_messages(seq, Vec::new()).await
+    }
+
+    async fn remove_messages(&self, up_to_seq: u64, seqs: Vec<u64>) -> Result<(), DirectoryError> {
         self.check_open()?;
-        if self.directory().backend.ack(self.device().clone(), self.session.epoch, seq).await? {
+        let ack = Ack { device: self.device().clone(), epoch: self.session.epoch, up_to_seq, seqs };
+        if self.directory().backend.ack(ack).await? {
             return Ok(());
         }
         // The news of the end is still on its way. If a look-up finds no reason, it is `Released`.
@@ -345,62 +390,11 @@ impl Connection {
     }
 }
 
-/// Reads the mailbox of one connection, page by page.
-///
-/// All progress is kept in these fields, so the future of [`Self::read`] can be dropped at any await.
-#[derive(Default)]
-struct MailboxReader {
-    /// The seq of the last message that was handed out.
-    last_seq: u64,
-    page: VecDeque<StoredMessage>,
-    fetch: Option<DirectoryFuture<'static, Page>>,
-}
-
-impl MailboxReader {
-    /// Waits for the next message, also through an outage of the store.
-    async fn read(
-        &mut self,
-        backend: &Arc<dyn DirectoryBackend>,
-        device: &DeviceId,
-        signal: &ConnectionSignal,
-    ) -> Result<StoredMessage, DirectoryError> {
-        // The clocks may differ, so only the store decides whether a message has expired.
-        if self.page.front().is_some_and(|message| message.expires_at_ms <= backend.now_ms()) {
-            self.page.clear();
-            signal.note_mail(0);
+fn draw_tab_number() -> Result<u16, DirectoryError> {
+    match getrandom::u32() {
+        Ok(random) => Ok(TAB_NUMBER_MIN | random as u16),
+        Err(error) => {
+            Err(DirectoryError::Unavailable { message: format!("no random number: {error}") })
         }
-        loop {
-            if let Some(message) = self.take_message() {
-                return Ok(message);
-            }
-            let fetch = match &mut self.fetch {
-                Some(fetch) => fetch,
-                None => {
-                    let position = signal.take_mail_mark().await;
-                    let fetch = backend.clone().fetch(device.clone(), self.last_seq, position);
-                    self.fetch.insert(fetch)
-                }
-            };
-            let fetched = fetch.await;
-            self.fetch = None;
-            if !matches!(fetched, Ok(Page { more: false, .. })) {
-                signal.note_mail(0);
-            }
-            match fetched {
-                Ok(page) => self.page = page.messages.into(),
-                Err(DirectoryError::Unavailable { .. }) => {}
-                Err(error) => return Err(error),
-            }
-        }
-    }
-
-    fn take_message(&mut self) -> Option<StoredMessage> {
-        let message = self.page.pop_front()?;
-        if self.page.is_empty() {
-            // An idle connection keeps no buffer.
-            self.page = VecDeque::new();
-        }
-        self.last_seq = message.seq;
-        Some(message)
     }
 }

@@ -33,9 +33,14 @@ pub enum SessionChange {
 }
 
 impl SessionChange {
-    /// The change that a reply reports, and the sessions that it concerns.
-    #[must_use]
-    pub fn find(reply: &Reply) -> Option<(Self, &[Session])> {
+    /// The changes that a reply reports, each with the sessions that it concerns.
+    pub fn find_all(reply: &Reply) -> impl Iterator<Item = (Self, &[Session])> {
+        let (reply, ended_tabs) = reply.split_ended_tabs();
+        let release = (!ended_tabs.is_empty()).then_some((Self::Released, ended_tabs));
+        Self::find(reply).into_iter().chain(release)
+    }
+
+    fn find(reply: &Reply) -> Option<(Self, &[Session])> {
         Some(match reply {
             Reply::Enqueued(reply) if reply.status == CommandStatus::Ok => {
                 let seq = reply.stored.iter().map(|stored| stored.seq).max().unwrap_or(0);
@@ -160,6 +165,10 @@ impl ConnectionSignal {
 
     pub(super) async fn wait_for_end(&self) -> ConnectionEnd {
         wait_for(&self.changed, || self.end_reason()).await
+    }
+
+    pub(super) async fn wait_for_mail_mark(&self) {
+        wait_for(&self.changed, || self.news.lock().has_mail.then_some(())).await;
     }
 
     /// Returns the position that a fetch has to include. Later messages set the mark again.

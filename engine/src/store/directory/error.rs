@@ -52,8 +52,8 @@ pub enum DirectoryError {
          characters"
     )]
     InvalidPushToken { bytes: usize },
-    /// A watch has no user, or too many.
-    #[error("invalid watch of {users} users: it takes 1 to {WATCHED_USERS_MAX}")]
+    /// A watch has too many users.
+    #[error("invalid watch of {users} users: it takes at most {WATCHED_USERS_MAX}")]
     InvalidWatchSize { users: usize },
     /// All watches of this directory, or of its node, have as many users as their memory holds.
     #[error(
@@ -115,6 +115,12 @@ pub enum DirectoryError {
     /// The disk of an embedded store is full or has failed.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// A shared connection could not read the user's encrypted messages.
+    #[error(
+        "{user} has encryption keys, and so cannot have a shared connection: connect with the number \
+         of a device"
+    )]
+    UserHasKeys { user: Devices },
 }
 
 impl DirectoryError {
@@ -133,12 +139,12 @@ impl DirectoryError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ConnectionEnd {
-    /// The device has a newer connection.
+    /// The device has a newer connection, or this shared connection has made room for one.
     Replaced,
     /// The login was revoked, or the device or its user was removed.
     Revoked,
     /// The store has no such session any more. That also stands for a revocation that happened while
-    /// the gateway was cut off.
+    /// the gateway was cut off. A shared connection also ends like this when its mailbox is full.
     Released,
     /// The gateway could not renew its lease. The device should connect again.
     LeaseLost,

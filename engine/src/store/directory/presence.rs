@@ -61,7 +61,7 @@ impl PresenceWatch {
         Self { directory, changes: Arc::default(), users: BTreeMap::new(), unread: BTreeSet::new() }
     }
 
-    /// Replaces the users of the watch by 1 to 1,024 others. Each new user is reported once, a removed
+    /// Replaces the users of the watch by up to 1,024 others. Each new user is reported once, a removed
     /// one no more, and the others as before. If the call fails or is dropped, the old users stay.
     pub async fn set_users(
         &mut self,
@@ -69,7 +69,7 @@ impl PresenceWatch {
     ) -> Result<(), DirectoryError> {
         let users = users.into_iter().map(|user| checks::copy_user(user.as_ref()));
         let users: BTreeSet<Bytes> = users.collect::<Result<_, _>>()?;
-        if !(1..=WATCHED_USERS_MAX).contains(&users.len()) {
+        if users.len() > WATCHED_USERS_MAX {
             return Err(DirectoryError::InvalidWatchSize { users: users.len() });
         }
         self.directory.check_process()?;

@@ -133,9 +133,12 @@ fn any_command(random: &mut Random) -> Command {
         8..=12 => {
             let claim = any_claim(random, device);
             let token_issued_at_ms = START_MS + random.below(10 * 86_400_000);
-            match random.one_in(2) {
-                true => Command::Claim(claim),
-                false => Command::ClaimWithToken(ClaimWithToken { claim, token_issued_at_ms }),
+            match random.below(3) {
+                0 => Command::Claim(claim),
+                1 if claim.device.device > 1 => {
+                    Command::ClaimShared(ClaimWithToken { claim, token_issued_at_ms })
+                }
+                _ => Command::ClaimWithToken(ClaimWithToken { claim, token_issued_at_ms }),
             }
         }
         13..=17 => Command::Ack(Ack {

@@ -14,11 +14,13 @@ use switchboard_engine::{
 
 use super::marks::{cancel_bob, marked};
 use super::support::{
-    GROUP, LogDriver, START_MS, TestReplica, claim, claim_with_token, device, enqueue,
+    GROUP, LogDriver, START_MS, TestReplica, claim, claim_tab, claim_with_token, device, enqueue,
 };
 
 const CHECKPOINT: &str = include_str!("golden/checkpoint-v1.hex");
 const EXPORT: &str = include_str!("golden/export-v1.hex");
+const ENTRY_TABS: &str = include_str!("golden/entry-tabs-v10.hex");
+const EXPORT_TABS: &str = include_str!("golden/export-tabs-v10.hex");
 const EXPORT_2: &str = include_str!("golden/export-v2.hex");
 const EXPORT_9: &str = include_str!("golden/export-v9.hex");
 const ENTRY_MARKS: &str = include_str!("golden/entry-marks-v10.hex");
@@ -272,6 +274,18 @@ fn the_bytes_of_hashes_sets_and_flushes_in_an_entry_and_in_an_export_are_stable(
     let (entry, _, export) = encode_and_apply(&super::fields::sample_commands());
     assert_golden("entry-fields-v6.hex", &entry, ENTRY_FIELDS);
     assert_golden("export-fields-v6.hex", &export, EXPORT_FIELDS);
+}
+
+#[test]
+fn the_bytes_of_a_tab_in_an_entry_and_in_an_export_are_stable() {
+    let (entry, _, export) = encode_and_apply(&[
+        Command::RaiseFormat(RaiseFormat { to: 10 }),
+        enqueue("bob", 0, 1, "waits"),
+        claim_tab(&device("bob", 40_000), 5, START_MS),
+        marked(claim_tab(&device("bob", 40_000), 6, 0)),
+    ]);
+    assert_golden("entry-tabs-v10.hex", &entry, ENTRY_TABS);
+    assert_golden("export-tabs-v10.hex", &export, EXPORT_TABS);
 }
 
 #[test]

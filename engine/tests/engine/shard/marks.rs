@@ -12,13 +12,13 @@ use super::{
     support::{LogDriver, TestReplica, ack, claim, claim_reply, device, enqueue, release},
 };
 
-struct TestShard {
-    replica: TestReplica,
+pub(super) struct TestShard {
+    pub(super) replica: TestReplica,
     driver: LogDriver,
 }
 
 impl TestShard {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let replica = TestReplica::new(1, ShardOptions::default());
         let driver = LogDriver::initialize(&[&replica], Rules::default());
         let mut shard = Self { replica, driver };
@@ -26,11 +26,11 @@ impl TestShard {
         shard
     }
 
-    fn propose(&mut self, command: Command) -> Reply {
+    pub(super) fn propose(&mut self, command: Command) -> Reply {
         self.driver.propose_one(&[&self.replica], command)
     }
 
-    fn claim(&mut self, command: Command) -> ClaimReply {
+    pub(super) fn claim(&mut self, command: Command) -> ClaimReply {
         claim_reply(self.propose(command).for_caller())
     }
 

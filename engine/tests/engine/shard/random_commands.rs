@@ -9,7 +9,9 @@ use switchboard_engine::{
 
 use super::{
     shard_model::{ShardModel, check_reply, check_totals, check_users},
-    support::{LogDriver, TestReplica, ack, claim, claim_with_token, device, enqueue, release},
+    support::{
+        LogDriver, TestReplica, ack, claim, claim_tab, claim_with_token, device, enqueue, release,
+    },
 };
 
 const USERS: [&str; 4] = ["ann", "bob", "carol", "dave"];
@@ -63,7 +65,7 @@ fn random_command(random: &mut Random, model: &ShardModel, next_message: &mut u6
     let numbers = model.device_numbers(&user.into());
     let known = device(user, numbers[random.below(numbers.len() as u64) as usize]);
     let state = model.device(&known);
-    match random.below(20) {
+    match random.below(22) {
         0..=8 => {
             let is_repeat = *next_message > 0 && random.below(6) == 0;
             let number = if is_repeat { random.below(*next_message) } else { *next_message };
@@ -93,6 +95,10 @@ fn random_command(random: &mut Random, model: &ShardModel, next_message: &mut u6
         17 if random.one_in(2) => Command::Purge(Purge { device: known, reason: "test".into() }),
         17 if random.one_in(3) => Command::Erase(Erase { user: known.user }),
         17 => Command::Revoke(Revoke { device: device(user, random.below(4) as u16) }),
+        18..=19 => {
+            let tab = device(user, 2 + random.below(6) as u16);
+            claim_tab(&tab, 1 + random.below(3), model.now_ms - random.below(DAY_MS))
+        }
         _ => Command::Tick,
     }
 }

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use switchboard_engine::{
-    ALL_DEVICES, Claim, ClaimReply, Command, CommandStatus, DeviceEnqueueReply, DeviceId, Enqueue,
-    FORMAT_FULL_RECEIPT_LIMITS, MessageKind, PRIMARY_DEVICE, Reply, Rules, Session, Shard,
-    limits::REVOCATION_LIFE_MS,
+    ALL_DEVICES, Claim, ClaimReply, ClaimWithToken, Command, CommandStatus, DeviceEnqueueReply,
+    DeviceId, Enqueue, FORMAT_FULL_RECEIPT_LIMITS, MessageKind, PRIMARY_DEVICE, Reply, Rules,
+    Session, Shard, TabRefusal, limits::REVOCATION_LIFE_MS,
 };
 
 /// A message in a mailbox, with all fields that a fetch returns.
@@ -36,6 +36,7 @@ pub(crate) struct ModelDevice {
     pub(crate) mailbox: Vec<ModelMessage>,
     /// Whether the device is removed when its session ends, because its user was erased.
     is_erased: bool,
+    is_tab: bool,
 }
 
 impl ModelDevice {
@@ -95,6 +96,8 @@ pub(crate) struct ShardModel {
     /// Position and time of the latest revocation of each device. Device 0 stands for all devices
     /// of the user.
     revocations: BTreeMap<DeviceId, (u64, u64)>,
+    /// The tabs that the current command has ended as a side effect.
+    ended_tabs: Vec<ModelSession>,
 }
 
 impl ShardModel {
@@ -107,6 +110,7 @@ impl ShardModel {
             devices: BTreeMap::new(),
             ids: BTreeMap::new(),
             revocations: BTreeMap::new(),
+            ended_tabs: Vec::new(),
         }
     }
 
@@ -130,6 +134,20 @@ impl ShardModel {
 
     pub(crate) fn device(&self, id: &DeviceId) -> ModelDevice {
         self.devices.get(id).cloned().unwrap_or_default()
+    }
+
+    fn tabs_of(&self, user: &Bytes) -> Vec<DeviceId> {
+        let tabs = self.devices.iter().filter(|(id, device)| id.user == *user && device.is_tab);
+        tabs.map(|(id, _)| id.clone()).collect()
+    }
+
+    /// The primary device for a tab, and otherwise the device itself.
+    fn login_of(&self, id: &DeviceId) -> DeviceId {
+        if self.device(id).is_tab { primary_of(id) } else { id.clone() }
+    }
+
+    fn end_tab(&mut self, tab: &DeviceId) {
+        self.ended_tabs.extend(self.devices.remove(tab).and_then(|tab| tab.session));
     }
 
     pub(crate) fn session_count(&self) -> usize {
@@ -157,13 +175,22 @@ impl ShardModel {
                 return ExpectedEnqueue::Duplicate(self.find_in_mailboxes(c, original));
             }
         }
+        let tabs = self.tabs_of(&c.to_user);
+        let mut lasting = self.device_numbers(&c.to_user);
+        lasting.retain(|number| tabs.iter().all(|tab| tab.device != *number));
         let numbers = match c.to_device {
-            0 => self.device_numbers(&c.to_user),
-            number if self.device_numbers(&c.to_user).contains(&number) => vec![number],
+            0 => lasting,
+            number if lasting.contains(&number) => vec![number],
             _ => return ExpectedEnqueue::New(CommandStatus::Invalid, Vec::new()),
         };
-        let stored: Vec<DeviceEnqueueReply> =
+        let mut stored: Vec<DeviceEnqueueReply> =
             numbers.iter().map(|n| self.store_message(c, *n, seq)).collect();
+        if stored[0].device == PRIMARY_DEVICE && stored[0].status == CommandStatus::Ok {
+            for tab in &tabs {
+                let copy = self.store_message(c, tab.device, seq);
+                if copy.status == CommandStatus::Ok { stored.push(copy) } else { self.end_tab(tab) }
+            }
+        }
         if stored.iter().all(|stored| stored.status == CommandStatus::MailboxFull) {
             return ExpectedEnqueue::New(CommandStatus::MailboxFull, stored);
         }
@@ -173,7 +200,9 @@ impl ShardModel {
 
     fn find_in_mailboxes(&self, c: &Enqueue, seq: u64) -> Vec<DeviceEnqueueReply> {
         let numbers = self.device_numbers(&c.to_user);
-        let addressed = numbers.iter().filter(|n| c.to_device == 0 || c.to_device == **n);
+        let addressed = numbers.iter().filter(|n| {
+            [0, self.login_of(&DeviceId::new(c.to_user.clone(), **n)).device].contains(&c.to_device)
+        });
         let waits = |number: &&u16| {
             let id = DeviceId { user: c.to_user.clone(), device: **number };
             self.device(&id).mailbox.iter().any(|message| message.seq == seq)
@@ -222,16 +251,48 @@ impl ShardModel {
         epoch: u64,
         connection_id: u64,
     ) -> Option<(Option<ModelSession>, u16)> {
-        let numbers = self.device_numbers(&id.user);
+        let replaced_tab = self.replace_tab(id);
         let mut evicted = 0;
-        if !numbers.contains(&id.device) && numbers.len() >= usize::from(self.rules.devices_max) {
+        if replaced_tab.is_none() && self.lacks_room_for(id) {
             evicted = self.find_idle_device(&id.user)?;
             self.devices.remove(&DeviceId { user: id.user.clone(), device: evicted });
         }
         let device = self.devices.entry(id.clone()).or_default();
         device.last_seen_ms = self.now_ms;
         device.is_erased = false;
-        Some((device.session.replace(ModelSession { epoch, connection_id }), evicted))
+        let replaced = device.session.replace(ModelSession { epoch, connection_id });
+        Some((replaced.or(replaced_tab), evicted))
+    }
+
+    /// Returns the session of the tab that has made room.
+    fn claim_tab(
+        &mut self,
+        id: &DeviceId,
+        session: ModelSession,
+    ) -> Result<Option<ModelSession>, TabRefusal> {
+        if self.devices.contains_key(id) {
+            return Err(TabRefusal::NumberTaken);
+        }
+        let replaced = self.replace_tab(id);
+        if replaced.is_none() && self.lacks_room_for(id) {
+            return Err(TabRefusal::TooManyDevices);
+        }
+        let mailbox = self.device(&primary_of(id)).mailbox;
+        let tab = ModelDevice { session: Some(session), mailbox, is_tab: true, ..<_>::default() };
+        self.devices.insert(id.clone(), tab);
+        Ok(replaced)
+    }
+
+    fn lacks_room_for(&self, id: &DeviceId) -> bool {
+        let numbers = self.device_numbers(&id.user);
+        !numbers.contains(&id.device) && numbers.len() >= usize::from(self.rules.devices_max)
+    }
+
+    fn replace_tab(&mut self, id: &DeviceId) -> Option<ModelSession> {
+        let mut tabs = self.tabs_of(&id.user);
+        tabs.retain(|tab| tab == id || self.lacks_room_for(id));
+        let oldest = tabs.iter().min_by_key(|tab| self.device(tab).session.map(|it| it.epoch))?;
+        self.devices.remove(oldest)?.session
     }
 
     fn find_idle_device(&self, user: &Bytes) -> Option<u16> {
@@ -250,12 +311,15 @@ impl ShardModel {
         let device = self.devices.get_mut(id)?;
         device.session.filter(|session| epoch == 0 || session.epoch == epoch)?;
         let ended = device.end_session(self.now_ms);
-        self.remove_erased();
+        self.remove_ended();
         ended
     }
 
     /// Returns the ended session and the number of removed messages.
     pub(crate) fn unregister(&mut self, id: &DeviceId) -> (Option<ModelSession>, usize) {
+        if id.device == PRIMARY_DEVICE {
+            self.tabs_of(&id.user).iter().for_each(|tab| self.end_tab(tab));
+        }
         let removed = self.devices.remove(id).unwrap_or_default();
         (removed.session, removed.mailbox.len())
     }
@@ -277,11 +341,18 @@ impl ShardModel {
         let tail = device.tail();
         device.mailbox.retain(|w| w.seq > up_to_seq && !seqs.contains(&w.seq));
         let floor = device.mailbox.first().map_or(tail, |first| first.seq - 1);
-        Some((before - device.mailbox.len(), floor))
+        let removed = before - device.mailbox.len();
+        if device.is_tab && self.device(&primary_of(id)).session.is_none() {
+            self.ack(&primary_of(id), 0, up_to_seq.min(tail), seqs);
+        }
+        Some((removed, floor))
     }
 
     /// Returns the number of removed messages and the bytes of their bodies.
     pub(crate) fn purge(&mut self, id: &DeviceId) -> (u64, u64) {
+        if id.device == PRIMARY_DEVICE {
+            self.tabs_of(&id.user).iter().for_each(|tab| _ = self.purge(tab));
+        }
         let Some(device) = self.devices.get_mut(id) else { return (0, 0) };
         let removed = std::mem::take(&mut device.mailbox);
         (removed.len() as u64, removed.iter().map(|message| message.body.len() as u64).sum())
@@ -296,12 +367,12 @@ impl ShardModel {
         let ended =
             self.devices.values_mut().filter(is_ended).map(|device| device.end_session(now_ms));
         let count = u32::try_from(ended.count()).expect("few devices");
-        self.remove_erased();
+        self.remove_ended();
         count
     }
 
-    fn remove_erased(&mut self) {
-        self.devices.retain(|_, device| device.session.is_some() || !device.is_erased);
+    fn remove_ended(&mut self) {
+        self.devices.retain(|_, it| it.session.is_some() || !(it.is_erased || it.is_tab));
     }
 
     fn is_revoked(&self, device: &DeviceId, token_issued_at_ms: u64) -> bool {
@@ -312,12 +383,13 @@ impl ShardModel {
 
     /// Records a revocation, and returns the number of sessions that it revokes.
     fn revoke(&mut self, device: &DeviceId, position: u64) -> usize {
+        let device = &self.login_of(device);
         let is_addressed = |id: &DeviceId| {
             id.user == device.user && [ALL_DEVICES, id.device].contains(&device.device)
         };
         self.revocations.retain(|id, _| !is_addressed(id));
         self.revocations.insert(device.clone(), (position, self.now_ms));
-        let addressed = self.devices.iter().filter(|(id, _)| is_addressed(id));
+        let addressed = self.devices.iter().filter(|(id, _)| is_addressed(&self.login_of(id)));
         addressed.filter(|(_, device)| device.session.is_some()).count()
     }
 
@@ -331,7 +403,7 @@ impl ShardModel {
             device.is_erased = id.device != PRIMARY_DEVICE;
             devices += u32::from(device.is_erased);
         }
-        self.remove_erased();
+        self.remove_ended();
         (messages, devices)
     }
 
@@ -340,16 +412,23 @@ impl ShardModel {
         let epoch = |(id, device): (&DeviceId, &ModelDevice)| {
             let epoch = device.session?.epoch;
             let all = DeviceId { device: ALL_DEVICES, ..id.clone() };
-            let mut revocations = [id, &all].into_iter().filter_map(|id| self.revocations.get(id));
+            let login = self.login_of(id);
+            let mut revocations =
+                [&login, &all].into_iter().filter_map(|id| self.revocations.get(id));
             revocations.any(|(position, _)| epoch < *position).then_some(epoch)
         };
         self.devices.iter().filter_map(epoch).collect()
     }
 }
 
+fn primary_of(id: &DeviceId) -> DeviceId {
+    DeviceId::new(id.user.clone(), PRIMARY_DEVICE)
+}
+
 /// Applies a command to the model and compares the reply of the shard. `position` is the position
 /// of the command in the log.
 pub(crate) fn check_reply(model: &mut ShardModel, position: u64, command: &Command, reply: &Reply) {
+    let (reply, ended_tabs) = reply.split_ended_tabs();
     match (command, reply) {
         (Command::Enqueue(c), Reply::Enqueued(reply)) => {
             let was_duplicate = reply.status == CommandStatus::Duplicate;
@@ -366,6 +445,7 @@ pub(crate) fn check_reply(model: &mut ShardModel, position: u64, command: &Comma
             }
             check_claim(model, position, &c.claim, reply);
         }
+        (Command::ClaimShared(c), _) => check_shared_claim(model, position, c, reply),
         (Command::Revoke(c), Reply::Revoked(reply)) => {
             assert_eq!(reply.sessions.len(), model.revoke(&c.device, position));
             assert_eq!((reply.status, reply.revoked_at_ms), (CommandStatus::Ok, model.now_ms));
@@ -412,6 +492,28 @@ pub(crate) fn check_reply(model: &mut ShardModel, position: u64, command: &Comma
         }
         (Command::Tick, Reply::Done(CommandStatus::Ok)) => {}
         _ => panic!("unexpected reply {reply:?} to {command:?}"),
+    }
+    let ended_tabs = Vec::from_iter(ended_tabs.iter().map(to_model_session));
+    assert_eq!(ended_tabs, std::mem::take(&mut model.ended_tabs), "{command:?}");
+}
+
+fn check_shared_claim(model: &mut ShardModel, epoch: u64, c: &ClaimWithToken, reply: &Reply) {
+    let Claim { device, connection_id, .. } = c.claim.clone();
+    if model.is_revoked(&primary_of(&device), c.token_issued_at_ms) {
+        return assert!(matches!(reply, Reply::Claimed(it) if it.status == CommandStatus::Fenced));
+    }
+    let own = model.device(&device).session.filter(|it| it.connection_id == connection_id);
+    if connection_id != 0 && own.is_some_and(|it| !model.revoked_epochs().contains(&it.epoch)) {
+        return assert!(matches!(reply, Reply::Repeat(_)), "{reply:?}");
+    }
+    match (model.claim_tab(&device, ModelSession { epoch, connection_id }), reply) {
+        (Err(expected), Reply::TabRefused(refusal)) => assert_eq!(*refusal, expected),
+        (Ok(replaced), Reply::Claimed(reply)) => {
+            assert_eq!((reply.status, reply.epoch), (CommandStatus::Ok, epoch));
+            assert_eq!(reply.replaced.as_ref().map(to_model_session), replaced);
+            assert_eq!(reply.backlog, model.device(&device).mailbox.len() as u64);
+        }
+        (expected, _) => panic!("{reply:?} in place of {expected:?}"),
     }
 }
 

@@ -177,6 +177,11 @@ pub(crate) fn claim_with_token(
     Command::ClaimWithToken(ClaimWithToken { claim, token_issued_at_ms })
 }
 
+pub(crate) fn claim_tab(tab: &DeviceId, connection_id: u64, token_issued_at_ms: u64) -> Command {
+    let claim = claim(tab, connection_id).claim().unwrap().clone();
+    Command::ClaimShared(ClaimWithToken { claim, token_issued_at_ms })
+}
+
 pub(crate) fn release(device: &DeviceId, epoch: u64) -> Command {
     Command::Release(Release { device: device.clone(), epoch })
 }

@@ -77,9 +77,7 @@ pub(crate) fn status(reply: &Reply) -> CommandStatus {
         Reply::Acked(reply) => reply.status,
         Reply::Purged(reply) => reply.status,
         Reply::Registered(reply) => reply.status,
-        Reply::NotAllowed | Reply::Value(_) | Reply::Repeat(_) => {
-            panic!("this reply has no status")
-        }
+        other => panic!("{other:?} has no status"),
     }
 }
 

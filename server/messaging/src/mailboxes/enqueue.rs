@@ -102,7 +102,7 @@ impl EnqueueInFlight {
         shards: &ReplicasByShard,
         meta: &MetaState,
     ) -> EnqueueResult {
-        let mut result = match reply {
+        let mut result = match reply.map(Reply::for_caller) {
             Ok(Reply::Enqueued(enqueued)) => enqueue_result(enqueued, meta),
             Ok(Reply::NotAllowed) => {
                 count_kept_out("not_allowed");

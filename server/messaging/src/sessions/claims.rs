@@ -16,7 +16,7 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 use switchboard_api::{
     NO_ADDRESS, NO_PUSH_TOKEN,
-    v1::{self, ItemStatus, claim_request, claim_response},
+    v1::{self, ItemStatus, claim_request, claim_response, claim_response::TabRefusal},
     validate,
 };
 use switchboard_engine::{
@@ -52,6 +52,8 @@ pub(crate) struct Sessions {
 /// One item, from the request to the response.
 struct ClaimInFlight {
     claim: Claim,
+    /// True if the device of `claim` is a new tab.
+    is_shared: bool,
     token_issued_at_ms: u64,
     /// For how long the client has waited; 0 unless it has repeated or delayed the claim.
     waited_ms: u32,
@@ -73,6 +75,7 @@ enum ClaimStage {
     /// The claim is overtaken, and a log entry has to keep its other attempts from running.
     Cancelling,
     Refused(ItemStatus),
+    TabRefused(TabRefusal),
     /// The device has logged in again since the claim was made, or the claim's session has ended.
     Overtaken,
     Applied(ClaimReply),
@@ -136,18 +139,23 @@ impl Sessions {
         incarnation: u64,
     ) -> ClaimInFlight {
         let push_token_error = self.drop_invalid_push_token(&mut item);
+        let is_shared = item.tab_number != 0;
         let stage = match validate::claim_item(&item) {
+            Ok(()) if is_shared && !self.replicas.supports(FormatFeature::Tabs) => {
+                ClaimStage::TabRefused(TabRefusal::ClusterUpgradeNeeded)
+            }
             Ok(()) => ClaimStage::Unanswered,
             Err(fault) => ClaimStage::Refused(fault.status()),
         };
         ClaimInFlight {
             claim: Claim {
-                device: decode_device(item.device),
+                device: decode_device(item.claimed_device()),
                 gateway_id,
                 incarnation,
                 connection_id: item.connection_id,
                 push_token: item.push_token.into(),
             },
+            is_shared,
             token_issued_at_ms: item.token_issued_at_ms,
             waited_ms: item.waited_ms,
             called_at_ms: 0,
@@ -273,6 +281,10 @@ impl Sessions {
                     recent.finish(item.fingerprints, Some(&reply));
                     ClaimStage::of_reply(reply)
                 }
+                Ok(Reply::TabRefused(refusal)) => {
+                    recent.finish(item.fingerprints, None);
+                    ClaimStage::TabRefused(convert::tab_refusal(refusal))
+                }
                 Ok(Reply::Released(cancelled)) if cancelled.status == CommandStatus::Ok => {
                     ClaimStage::Overtaken
                 }
@@ -322,8 +334,12 @@ impl ClaimInFlight {
         shard: &Shard,
         session: Option<SessionRecord>,
     ) -> Option<ClaimStage> {
-        if let Some(reply) = shard.answer_marked_claim(&self.claim) {
-            return Some(ClaimStage::of_reply(reply));
+        match shard.answer_marked_claim(&self.claim) {
+            Some(Reply::Claimed(reply)) => return Some(ClaimStage::of_reply(reply)),
+            Some(Reply::TabRefused(refusal)) => {
+                return Some(ClaimStage::TabRefused(convert::tab_refusal(refusal)));
+            }
+            _ => {}
         }
         let connection_id = self.claim.connection_id;
         if connection_id == 0 || connection_id != session?.connection_id {
@@ -341,7 +357,9 @@ impl ClaimInFlight {
             return Command::CancelClaim(cancel);
         }
         let token_issued_at_ms = self.token_issued_at_ms;
-        let command = if token_issued_at_ms > 0 && can_check_revocations {
+        let command = if self.is_shared {
+            Command::ClaimShared(ClaimWithToken { claim, token_issued_at_ms })
+        } else if token_issued_at_ms > 0 && can_check_revocations {
             Command::ClaimWithToken(ClaimWithToken { claim, token_issued_at_ms })
         } else {
             Command::Claim(claim)
@@ -376,6 +394,10 @@ impl ClaimStage {
         match self {
             Self::Unanswered | Self::Admitted | Self::Cancelling => {}
             Self::Refused(status) => result.set_status(status),
+            Self::TabRefused(refusal) => {
+                result.set_status(ItemStatus::Invalid);
+                result.set_tab_refusal(refusal);
+            }
             Self::Overtaken => result.is_overtaken = true,
             Self::Applied(reply) => {
                 result.set_status(errors::item_status(reply.status));

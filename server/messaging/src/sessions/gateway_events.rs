@@ -173,11 +173,11 @@ impl ShardWatch for GatewayWatch {
 }
 
 fn find_events(reply: &Reply, gateway: (u32, u64)) -> impl Iterator<Item = GatewayEvent> {
-    let (kind, sessions, seq) = find_change(reply);
-    let own = sessions.iter().filter(move |it| (it.gateway_id, it.incarnation) == gateway);
-    own.cloned().map(move |it| GatewayEvent {
+    let own =
+        find_changes(reply).filter(move |(_, it, _)| (it.gateway_id, it.incarnation) == gateway);
+    own.map(|(kind, session, seq)| GatewayEvent {
         kind: kind.into(),
-        session: Some(convert::session_info(it)),
+        session: Some(convert::session_info(session.clone())),
         seq,
     })
 }
@@ -234,8 +234,8 @@ impl ChangeJournal {
     }
 
     fn record(&mut self, reply: &Reply) {
-        let (kind, sessions, seq) = find_change(reply);
-        for &Session { gateway_id, incarnation, connection_id, .. } in sessions {
+        for (kind, session, seq) in find_changes(reply) {
+            let Session { gateway_id, incarnation, connection_id, .. } = *session;
             let Some(changes) = self.gateways.get_mut(&(gateway_id, incarnation)) else { continue };
             let unchanged = Connection { connection_id, ..Connection::default() };
             let connection = changes.connections.entry(connection_id).or_insert(unchanged);
@@ -268,14 +268,15 @@ impl ChangeJournal {
     }
 }
 
-/// Returns the kind of change that a reply reports, the affected sessions, and the seq of a new
-/// message.
-fn find_change(reply: &Reply) -> (Kind, &[Session], u64) {
-    match SessionChange::find(reply) {
-        Some((SessionChange::Message { seq }, sessions)) => (Kind::Message, sessions, seq),
-        Some((SessionChange::Replaced, sessions)) => (Kind::Replaced, sessions, 0),
-        Some((SessionChange::Revoked, sessions)) => (Kind::Revoked, sessions, 0),
-        Some((SessionChange::Released, sessions)) => (Kind::Released, sessions, 0),
-        None => (Kind::Started, &[], 0),
-    }
+/// For each session that a reply concerns: the kind of change, the session, and the seq of a new message.
+fn find_changes(reply: &Reply) -> impl Iterator<Item = (Kind, &Session, u64)> {
+    SessionChange::find_all(reply).flat_map(|(change, sessions)| {
+        let (kind, seq) = match change {
+            SessionChange::Message { seq } => (Kind::Message, seq),
+            SessionChange::Replaced => (Kind::Replaced, 0),
+            SessionChange::Revoked => (Kind::Revoked, 0),
+            SessionChange::Released => (Kind::Released, 0),
+        };
+        sessions.iter().map(move |session| (kind, session, seq))
+    })
 }

@@ -1,12 +1,14 @@
 //! One suite for the calls of `Directory`, on an embedded, a replicated and a remote store, and
 //! through the pipe.
 
+mod acks_up_to;
 mod devices;
 mod faults;
 mod messages;
 mod pipe;
 mod refusals;
 mod sessions;
+mod tabs;
 mod watches;
 
 use std::time::{Duration, SystemTime};
@@ -44,6 +46,10 @@ async fn connect(gateway: &Gateway, user: &str) -> Connection {
     gateway.connect((user, 1), SystemTime::now()).await.unwrap()
 }
 
+async fn open_tab(gateway: &Gateway, user: &str) -> Connection {
+    gateway.connect_shared(user, SystemTime::now()).await.unwrap()
+}
+
 async fn in_time<T>(call: impl Future<Output = T>) -> T {
     tokio::time::timeout(TIMEOUT, call).await.expect("no result in time")
 }
@@ -74,7 +80,7 @@ async fn next_presence(watch: &mut PresenceWatch) -> (String, Vec<String>) {
     (String::from_utf8(presence.user.to_vec()).unwrap(), gateways)
 }
 
-async fn run_suite(directories: [Directory; 3]) {
+async fn run_suite(directories: [Directory; 3]) -> Setup {
     let setup = Setup::new(directories).await;
     let checks = [
         messages::check_backlog_of_several_pages(&setup).boxed_local(),
@@ -96,6 +102,15 @@ async fn run_suite(directories: [Directory; 3]) {
         sessions::check_revocation(&setup).boxed_local(),
         sessions::check_erasure(&setup).boxed_local(),
         sessions::check_end_of_gateway(&setup).boxed_local(),
+        tabs::check_each_tab_gets_every_message(&setup).boxed_local(),
+        tabs::check_tab_beside_an_exclusive_connection(&setup).boxed_local(),
+        tabs::check_tab_sends_as_device_1(&setup).boxed_local(),
+        tabs::check_tabs_are_revoked_together(&setup).boxed_local(),
+        tabs::check_oldest_tab_makes_room(&setup).boxed_local(),
+        tabs::check_tabs_leave_nothing_behind(&setup).boxed_local(),
+        tabs::check_stalled_tab_ends(&setup).boxed_local(),
+        acks_up_to::check_only_own_seqs_are_accepted(&setup).boxed_local(),
+        watches::check_empty_watch(&setup).boxed_local(),
         watches::check_changed_users(&setup).boxed_local(),
         watches::check_more_watches_than_a_connection_has_streams(&setup).boxed_local(),
         watches::check_look_up_beside_an_abandoned_report(&setup).boxed_local(),
@@ -108,13 +123,21 @@ async fn run_suite(directories: [Directory; 3]) {
     for check in checks {
         check.await;
     }
+    setup
+}
+
+/// Adds the checks that the test's pipes cannot pass on. `switchboard-pipe` has tests for their lines.
+async fn run_whole_suite(directories: [Directory; 3]) {
+    let setup = run_suite(directories).await;
+    acks_up_to::check_ack_at_connecting(&setup).await;
+    messages::check_stalled_readers_lose_only_their_pages(&setup).await;
 }
 
 async fn run_embedded(durability: Durability) {
     let dir = tempfile::tempdir().unwrap();
     let directory =
         Directory::from(Store::open_with(&dir, Options::default(), durability).unwrap());
-    run_suite([directory.clone(), directory.clone(), directory]).await;
+    run_whole_suite([directory.clone(), directory.clone(), directory]).await;
 }
 
 /// A change of leaders can lose an answer. The send is then repeated, and reported as a repeat.
@@ -146,7 +169,7 @@ async fn embedded_and_mapped() {
 async fn replicated_on_one_node_and_one_thread() {
     let copies = Copies::new(1);
     let [store] = copies.start([1]).await;
-    run_suite([(); 3].map(|()| store.clone().into())).await;
+    run_whole_suite([(); 3].map(|()| store.clone().into())).await;
     store.close().await.unwrap();
 }
 
@@ -154,7 +177,7 @@ async fn replicated_on_one_node_and_one_thread() {
 async fn replicated_on_three_nodes() {
     let copies = Copies::new(3);
     let stores = start_with_steady_leaders(&copies).await;
-    run_suite(stores.clone().map(Directory::from)).await;
+    run_whole_suite(stores.clone().map(Directory::from)).await;
     close_all(stores).await;
 }
 
@@ -162,7 +185,7 @@ async fn replicated_on_three_nodes() {
 async fn remote_on_three_nodes() {
     let copies = Copies::new(3);
     let stores = start_with_steady_leaders(&copies).await;
-    run_suite([1, 2, 3].map(|id| copies.operator(id).into())).await;
+    run_whole_suite([1, 2, 3].map(|id| copies.operator(id).into())).await;
     close_all(stores).await;
 }
 

@@ -46,6 +46,7 @@ mod sick_nodes;
 mod slow_clients;
 mod splits;
 mod status;
+mod tabs;
 mod upgrade;
 mod values;
 mod watch;

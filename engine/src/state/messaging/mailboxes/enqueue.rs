@@ -22,6 +22,7 @@ use crate::{
             dedup::MessageIdHash,
             device_rules::is_receiver,
             history::{has_history, record_loss},
+            tabs,
             user_map::{DeviceWriter, UserWriter},
             users::QueuedMessage,
         },
@@ -91,7 +92,7 @@ impl ShardMailboxes<'_> {
         self.users.read(&command.to_user, |user| {
             let mut reply = EnqueueReply::refused(CommandStatus::Duplicate);
             for device in user.devices() {
-                if command.to_device != ALL_DEVICES && command.to_device != device.number() {
+                if ![ALL_DEVICES, device.login_number()].contains(&command.to_device) {
                     continue;
                 }
                 let session =
@@ -130,7 +131,9 @@ impl ShardMailboxes<'_> {
             }
             let receivers = user.view().devices().filter(|it| is_receiver(*it, is_for_list));
             receivers.map(|device| device.number()).collect()
-        } else if user.view().has_device(command.to_device) {
+        } else if user.view().has_device(command.to_device)
+            && !tabs::is_tab(user.view(), command.to_device)
+        {
             SmallVec::from_slice(&[command.to_device])
         } else {
             return EnqueueReply::refused(CommandStatus::Invalid);
@@ -180,6 +183,9 @@ impl ShardMailboxes<'_> {
                 reply.sessions.push(session.to_session(&command.to_user, number));
             }
             reply.stored.push(device_reply);
+        }
+        if tabs::has_tabs(user.view()) {
+            tabs::copy_to_tabs(user, context, command, &mut reply);
         }
         reply
     }

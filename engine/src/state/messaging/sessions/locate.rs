@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 
 use super::ShardSessions;
 use crate::{
-    DeviceId, PRIMARY_DEVICE, Session,
+    ALL_DEVICES, DeviceId, PRIMARY_DEVICE, Session,
     command::NO_PUSH_TOKEN,
     limits::USER_BUCKETS,
     state::messaging::{user_map::DeviceSessions, users::SessionRecord},
@@ -61,6 +61,29 @@ impl ShardSessions<'_> {
 
     fn locate_locked(&self, name: &[u8]) -> DeviceSessions {
         self.users.read(name, |user| user.device_sessions())
+    }
+
+    /// The sessions of one device or of [`ALL_DEVICES`]. Those of the primary device include its tabs.
+    pub(crate) fn sessions_for(&self, devices: &DeviceId) -> SmallVec<[Session; 1]> {
+        self.users.read(&devices.user, |user| {
+            let mut sessions = SmallVec::new();
+            for device in user.devices() {
+                if [ALL_DEVICES, device.number(), device.login_number()].contains(&devices.device)
+                    && let Some(session) = device.session()
+                {
+                    sessions.push(session.to_session(&devices.user, device.number()));
+                }
+            }
+            sessions
+        })
+    }
+
+    /// The primary device for a tab. Any other device stands for itself.
+    pub(crate) fn find_login_device(&self, device: &DeviceId) -> DeviceId {
+        let number = self.users.read(&device.user, |user| {
+            user.device(device.device).map_or(device.device, |found| found.login_number())
+        });
+        DeviceId::new(device.user.clone(), number)
     }
 
     pub(crate) fn session_locked(&self, name: &[u8], device: u16) -> Option<SessionRecord> {

@@ -124,6 +124,7 @@ impl<'a> UserView<'a> {
                 out.keys = device.keys();
             }
             out.is_erased = device.is_erased();
+            out.is_tab = device.is_tab();
         }
     }
 
@@ -168,6 +169,17 @@ impl<'a> DeviceView<'a> {
     #[inline]
     pub(crate) fn is_erased(self) -> bool {
         self.words.get(HotDevice::IS_ERASED) != 0
+    }
+
+    #[inline]
+    pub(crate) fn is_tab(self) -> bool {
+        self.words.get(HotDevice::IS_TAB) != 0
+    }
+
+    /// The number under which the device logs in and gets messages. A tab has the primary device's.
+    #[inline]
+    pub(crate) fn login_number(self) -> u16 {
+        if self.is_tab() { PRIMARY_DEVICE } else { self.number() }
     }
 
     /// True if the shard knows the devices of the user's signed list, and this is not one of them.
@@ -221,7 +233,7 @@ impl<'a> DeviceView<'a> {
             return false;
         }
         if self.number() != PRIMARY_DEVICE {
-            return self.is_erased();
+            return self.is_erased() || self.is_tab();
         }
         // Only being stored shows that an unlisted primary device has logged in.
         !self.is_unlisted() || self.last_seen_ms() == 0

@@ -251,6 +251,7 @@ impl<'a> UserWriter<'a> {
             words.set(HotDevice::HAS_KEYS, device.keys.is_some());
             words.set(HotDevice::HAS_PUSH_TOKEN, device.push_token.is_some());
             words.set(HotDevice::IS_ERASED, device.is_erased);
+            words.set(HotDevice::IS_TAB, device.is_tab);
             has_cold_part |= device.keys.is_some() || device.push_token.is_some();
             if let Some(session) = &device.session {
                 words.set_online(session, acquire(SessionOrigin::of(session, device.last_seen_ms)));
@@ -329,6 +330,10 @@ impl<'a> DeviceWriter<'_, 'a> {
     #[inline]
     pub(crate) fn set_erased(&mut self, is_erased: bool) {
         self.words().set(HotDevice::IS_ERASED, is_erased);
+    }
+
+    pub(crate) fn mark_as_tab(&mut self) {
+        self.words().set(HotDevice::IS_TAB, true);
     }
 
     #[inline]

@@ -32,13 +32,9 @@ const IS_ERASED: u8 = 16;
 const HAS_KEYS: u8 = 32;
 /// Set only together with `HAS_KEYS`, and only if the history is not all zeros.
 const HAS_HISTORY: u8 = 64;
-const DEVICE_FLAGS: u8 = HAS_SESSION
-    | HAS_PUSH_TOKEN
-    | HAS_MESSAGES
-    | HAS_LAST_SEEN
-    | IS_ERASED
-    | HAS_KEYS
-    | HAS_HISTORY;
+/// Set only together with `HAS_SESSION`, and never for the primary device. So these flags always
+/// follow [`SEVERAL_DEVICES`], and cannot be taken for one of the three markers below.
+const IS_TAB: u8 = 128;
 /// This byte replaces the flags if the user has devices other than the primary one. A count
 /// follows, then the number, flags and fields of each device.
 const SEVERAL_DEVICES: u8 = 0x80;
@@ -105,7 +101,8 @@ fn encode_device(
             | flag(has_last_seen, HAS_LAST_SEEN)
             | flag(device.is_erased, IS_ERASED)
             | flag(device.keys.is_some(), HAS_KEYS)
-            | flag(history.is_some(), HAS_HISTORY),
+            | flag(history.is_some(), HAS_HISTORY)
+            | flag(device.is_tab, IS_TAB),
     );
     if let Some(session) = &device.session {
         let SessionRecord { epoch, connection_id, connected_at_ms, incarnation, gateway_id } =
@@ -286,12 +283,15 @@ fn decode_device(
     devices: &mut Vec<DeviceRecord<'static>>,
 ) -> Result<(), DecodeError> {
     let is_erased = flags & IS_ERASED != 0;
+    let is_tab = flags & IS_TAB != 0;
     let has_lone_history = flags & (HAS_KEYS | HAS_HISTORY) == HAS_HISTORY;
-    if flags & !DEVICE_FLAGS != 0 || has_lone_history || (is_erased && number == PRIMARY_DEVICE) {
+    let is_invalid_tab = is_tab && flags & (HAS_SESSION | HAS_KEYS | HAS_PUSH_TOKEN) != HAS_SESSION;
+    let is_invalid_primary = number == PRIMARY_DEVICE && (is_erased || is_tab);
+    if has_lone_history || is_invalid_tab || is_invalid_primary {
         let at = reader.offset().saturating_sub(1);
         return Err(DecodeError::Tag { what: "device flags", tag: flags, at });
     }
-    let device = devices.push_mut(DeviceRecord { is_erased, ..DeviceRecord::new(number) });
+    let device = devices.push_mut(DeviceRecord { is_erased, is_tab, ..DeviceRecord::new(number) });
     if flags & HAS_SESSION != 0 {
         let session = decode_session(reader, context)?;
         device.last_seen_ms = session.connected_at_ms;

@@ -126,10 +126,7 @@ impl QueuedMessage {
     }
 
     fn pack(fields: &MessageFields, (file, offset): (u32, u32)) -> Self {
-        let distance = match fields.prev_seq {
-            0 => 0,
-            prev_seq => fields.seq.saturating_sub(prev_seq),
-        };
+        let distance = measure_distance(fields.prev_seq, fields.seq);
         let body_len = fields.shape & BODY_LEN_MASK;
         let head_len_and_kind = (fields.shape >> BODY_LEN_BITS) as u8;
         let is_for_primary_alone = fields.shape >> PRIMARY_ALONE_SHIFT != 0;
@@ -139,7 +136,7 @@ impl QueuedMessage {
             } else {
                 fields.seq
             },
-            link: distance.min(DISTANCE_MAX) | u64::from(head_len_and_kind) << DISTANCE_BITS,
+            link: distance | u64::from(head_len_and_kind) << DISTANCE_BITS,
             expiry: fields.expires_at_ms.min(EXPIRY_MS_MAX) << BODY_LEN_BITS | u64::from(body_len),
             ttl_ms: fields.ttl_ms,
             crc: fields.crc,
@@ -183,6 +180,11 @@ impl QueuedMessage {
 
     pub(crate) fn mark_for_primary_alone(&mut self) {
         self.address |= IS_FOR_PRIMARY_ALONE;
+    }
+
+    /// A copy for a mailbox whose tail is `prev_seq`.
+    pub(crate) fn with_prev_seq(self, prev_seq: u64) -> Self {
+        Self { link: self.link & !DISTANCE_MAX | measure_distance(prev_seq, self.seq()), ..self }
     }
 
     pub(crate) fn location(&self) -> MessageLocation {
@@ -254,6 +256,11 @@ impl QueuedMessage {
 }
 
 /// Encodes `location` as `(file, offset)`. Returns `None` for a body file with a reserved number.
+/// 0 stands for a message without a predecessor.
+fn measure_distance(prev_seq: u64, seq: u64) -> u64 {
+    if prev_seq == 0 { 0 } else { seq.saturating_sub(prev_seq).min(DISTANCE_MAX) }
+}
+
 fn pack_location(location: MessageLocation) -> Option<(u32, u32)> {
     match location {
         MessageLocation::InLog { offset, .. } => Some((IN_LOG, offset)),

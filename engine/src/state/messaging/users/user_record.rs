@@ -52,6 +52,8 @@ pub(crate) struct DeviceRecord<'a> {
     /// The user was erased while this device had a session. The device is removed when the session
     /// ends. Never set for the primary device.
     pub(crate) is_erased: bool,
+    /// True for a shared connection. Such a device always has a session, and is never the primary one.
+    pub(crate) is_tab: bool,
 }
 
 impl DeviceRecord<'_> {
@@ -65,6 +67,7 @@ impl DeviceRecord<'_> {
             mailbox: Cow::Borrowed(&Mailbox::Empty),
             keys: None,
             is_erased: false,
+            is_tab: false,
         }
     }
 
@@ -75,10 +78,16 @@ impl DeviceRecord<'_> {
     }
 
     fn into_owned(self) -> DeviceRecord<'static> {
-        let Self { number, session, push_token, last_seen_ms, mailbox, keys, is_erased } = self;
-        let push_token = push_token.map(|token| Cow::Owned(token.into_owned()));
-        let mailbox = Cow::Owned(mailbox.into_owned());
-        DeviceRecord { number, session, push_token, last_seen_ms, mailbox, keys, is_erased }
+        DeviceRecord {
+            number: self.number,
+            session: self.session,
+            push_token: self.push_token.map(|token| Cow::Owned(token.into_owned())),
+            last_seen_ms: self.last_seen_ms,
+            mailbox: Cow::Owned(self.mailbox.into_owned()),
+            keys: self.keys,
+            is_erased: self.is_erased,
+            is_tab: self.is_tab,
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Finds the changes of sessions in applied entries.
 
 use switchboard_api::v1::{SessionInfo, WatchResponse, watch_response::Change};
-use switchboard_engine::{ClaimWithToken, Command, CommandStatus, Reply};
+use switchboard_engine::{Command, CommandStatus, Reply};
 use switchboard_raft::AppliedEntry;
 use switchboard_wire::encode_device;
 
@@ -20,8 +20,11 @@ pub(crate) fn incarnation_end(gateway_id: u32, incarnation: u64) -> WatchRespons
 }
 
 fn may_change_sessions(reply: &Reply) -> bool {
-    use Reply::{Claimed, Ended, Registered, Released, Unregistered};
-    matches!(reply, Claimed(_) | Released(_) | Unregistered(_) | Ended(_) | Registered(_))
+    use Reply::{Claimed, Ended, EndedTabs, Registered, Released, Unregistered};
+    matches!(
+        reply,
+        Claimed(_) | Released(_) | Unregistered(_) | Ended(_) | Registered(_) | EndedTabs { .. }
+    )
 }
 
 /// The session events that an applied entry caused.
@@ -33,11 +36,11 @@ pub(crate) fn events_of(entry: &AppliedEntry) -> Vec<WatchResponse> {
     }
     let released = |session| session_event(Change::Released, convert::session_info(session));
     for (command, reply) in entry.items() {
+        let (reply, ended_tabs) = reply.split_ended_tabs();
+        events.extend(ended_tabs.iter().cloned().map(released));
         match (command.unmarked(), reply) {
-            (
-                Command::Claim(claim) | Command::ClaimWithToken(ClaimWithToken { claim, .. }),
-                Reply::Claimed(claimed),
-            ) if claimed.epoch > 0 => {
+            (command, Reply::Claimed(claimed)) if claimed.epoch > 0 => {
+                let Some(claim) = command.claim() else { continue };
                 events.extend(claimed.replaced.clone().map(released));
                 let session = SessionInfo {
                     device: Some(encode_device(claim.device.clone())),

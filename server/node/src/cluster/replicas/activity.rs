@@ -61,6 +61,7 @@ impl ActivityHistory {
         let mut acknowledged = 0;
         let mut logins = 0;
         for reply in replies {
+            let (reply, _) = reply.split_ended_tabs();
             match reply {
                 Reply::Enqueued(enqueued) => {
                     let devices = enqueued.stored.iter();

@@ -174,3 +174,26 @@ pub(super) async fn check_sends_beside_reconnects(setup: &Setup) {
         bob.ack(&message).await.unwrap();
     }
 }
+
+/// The readers fetch twice as much as their gateway keeps for them.
+pub(super) async fn check_stalled_readers_lose_only_their_pages(setup: &Setup) {
+    const READERS: usize = 256;
+    const MESSAGES: u128 = 4;
+    let body = vec![b'x'; 65_536];
+    let mut readers = Vec::new();
+    for id in 0..MESSAGES {
+        let users = (0..READERS / 8).map(|number| format!("pages-{number}"));
+        let sends = users.map(|user| setup.back_end().send(("pages-ann", 1), id, user, &body));
+        futures::future::try_join_all(sends).await.unwrap();
+    }
+    for number in 0..READERS {
+        let reader = super::open_tab(&setup.east, &format!("pages-{}", number / 8)).await;
+        assert_eq!(receive(&reader).await.id(), 0);
+        readers.push(reader);
+    }
+    for id in 1..MESSAGES {
+        for reader in &readers {
+            assert_eq!(receive(reader).await.id(), id);
+        }
+    }
+}

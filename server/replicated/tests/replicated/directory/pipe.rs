@@ -12,7 +12,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use serde_json::{Value, json};
 use switchboard_engine::{
-    AccessPolicy, DeviceId, Directory, Enqueue, Page,
+    AccessPolicy, Ack, DeviceId, Directory, Enqueue, Page,
     directory::{DeviceSession, DeviceStatus, SenderRule, backend::*},
 };
 use uuid::Uuid;
@@ -123,17 +123,16 @@ impl DirectoryBackend for PipedDirectory {
 
     fn fetch(
         self: Arc<Self>,
-        device: DeviceId,
-        after: u64,
-        _: u64,
-    ) -> DirectoryFuture<'static, Page> {
-        let mut messages = self.connections.find_newest(&device).unwrap().list_messages();
-        messages.retain(|message| message.seq > after && message.expires_at_ms > self.now_ms());
-        Box::pin(async { Ok(Page { messages, more: false, tail: 0 }) })
+        request: PageRequest,
+        pages: Arc<FetchedPages>,
+    ) -> DirectoryFuture<'static, FetchedPage> {
+        let mut messages = self.connections.find_newest(&request.device).unwrap().list_messages();
+        messages.retain(|it| it.seq > request.after_seq && it.expires_at_ms > self.now_ms());
+        Box::pin(async { Ok(pages.hold(Page { messages, more: false, tail: 0 })) })
     }
 
-    fn ack(&self, _: DeviceId, epoch: u64, seq: u64) -> DirectoryFuture<'_, bool> {
-        Box::pin(async move { Ok(self.connections.get(epoch).ack(seq).await) })
+    fn ack(&self, ack: Ack) -> DirectoryFuture<'_, bool> {
+        Box::pin(async move { Ok(self.connections.get(ack.epoch).ack(&ack).await) })
     }
 
     fn locate(&self, user: Bytes) -> DirectoryFuture<'_, Vec<DeviceSession>> {

@@ -38,7 +38,6 @@ pub(super) async fn check_bad_input(setup: &Setup) {
     assert_refused(directory.send(("bad-ann", 0), 1, "bad-bob", "").await, "bad-ann/0");
     assert_refused(bob.send(1, "bad-bob", vec![0; 65_537]).await, "65537 bytes");
     assert_refused(bob.send_with_ttl(1, "bad-bob", "", Duration::ZERO).await, "ttl of 0");
-    assert_refused(directory.watch([""; 0]).await, "0 users");
     assert_refused(directory.watch((0..1_025).map(|it| it.to_string())).await, "1025 users");
     let own_rule = directory.set_sender_rule("bad-bob", "bad-bob", SenderRule::Blocked);
     assert_refused(own_rule.await, "another sender");

@@ -13,6 +13,16 @@ async fn next_report(watch: &mut PresenceWatch) -> String {
     gateways.iter().fold(user, |report, gateway| format!("{report} at {gateway}"))
 }
 
+pub(super) async fn check_empty_watch(setup: &Setup) {
+    let mut watch = setup.back_end().watch([""; 0]).await.unwrap();
+    watch.set_users(["empty-ann"]).await.unwrap();
+    assert_eq!(next_report(&mut watch).await, "empty-ann");
+    watch.set_users([""; 0]).await.unwrap();
+    let _ann = connect(&setup.east, "empty-ann").await;
+    watch.set_users(["empty-bob"]).await.unwrap();
+    assert_eq!(next_report(&mut watch).await, "empty-bob");
+}
+
 pub(super) async fn check_changed_users(setup: &Setup) {
     let _carol = connect(&setup.east, "set-carol").await;
     let mut watch = setup.back_end().watch(["set-ann", "set-bob"]).await.unwrap();

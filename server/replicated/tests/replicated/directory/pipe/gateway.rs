@@ -3,18 +3,18 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use switchboard_engine::{DeviceId, Session, StoredMessage, directory::backend::*};
+use switchboard_engine::{Ack, DeviceId, Session, StoredMessage, directory::backend::*};
 use switchboard_harness::TIMEOUT;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    lines::{create_session, encode_name, read_message},
+    lines::{create_session, encode_name, field, read_message},
     link::{PipeLink, next_number},
 };
 
@@ -28,7 +28,7 @@ impl PipedConnections {
     }
 
     pub(super) fn find_newest(&self, device: &DeviceId) -> Option<Arc<PipedConnection>> {
-        self.0.lock().values().rfind(|connection| connection.device == *device).cloned()
+        self.0.lock().values().rfind(|connection| connection.device.get() == Some(device)).cloned()
     }
 }
 
@@ -36,7 +36,8 @@ pub(super) struct PipedConnection {
     pub(super) number: u64,
     /// The id in the table of the outer gateway.
     id: u64,
-    device: DeviceId,
+    /// The child chooses the number of a tab.
+    device: OnceLock<DeviceId>,
     link: Arc<PipeLink>,
     signal: Arc<ConnectionSignal>,
     /// `connect` and the sends are answered in their order.
@@ -63,12 +64,14 @@ impl PipedConnection {
     }
 
     /// Returns false if the connection has ended.
-    pub(super) async fn ack(&self, seq: u64) -> bool {
+    pub(super) async fn ack(&self, ack: &Ack) -> bool {
+        let (name, seq) = ack.seqs.first().map_or(("up_to", ack.up_to_seq), |seq| ("seq", *seq));
         // The pipe answers a second acknowledgement with an error.
         if self.unacknowledged.lock().remove(&seq).is_none() {
             return true;
         }
-        let line = json!({"type": "ack", "connection": self.number, "seq": seq.to_string()});
+        self.unacknowledged.lock().retain(|seq, _| *seq > ack.up_to_seq);
+        let line = json!({"type": "ack", "connection": self.number, name: seq.to_string()});
         let answer = self.ended.run_until_cancelled(self.link.call(line)).await;
         answer.inspect(|answer| assert_eq!(answer["type"], "done", "{answer}")).is_some()
     }
@@ -128,18 +131,13 @@ impl GatewayBackend for PipedGateway {
         !self.link.exited.is_cancelled()
     }
 
-    fn claim(
-        &self,
-        device: DeviceId,
-        id: u64,
-        issued_at_ms: u64,
-        _push_token: &str,
-    ) -> DirectoryFuture<'_, ClaimResult> {
+    fn claim(&self, claim: ConnectionClaim<'_>) -> DirectoryFuture<'_, ClaimResult> {
+        let ConnectionClaim { mut device, is_shared, connection_id: id, issued_at_ms, .. } = claim;
         let number = next_number();
         let connection = Arc::new(PipedConnection {
             number,
             id,
-            device: device.clone(),
+            device: OnceLock::new(),
             link: self.link.clone(),
             signal: self.table.get(id).unwrap(),
             callers: Mutex::default(),
@@ -151,7 +149,8 @@ impl GatewayBackend for PipedGateway {
         let line = json!({
             "type": "connect",
             "user": encode_name(&device.user),
-            "device": device.device,
+            "device": if is_shared { 1 } else { device.device },
+            "shared": is_shared,
             "issued_at_ms": issued_at_ms,
         });
         Box::pin(async move {
@@ -163,6 +162,10 @@ impl GatewayBackend for PipedGateway {
                 Some("too_many_devices") => return Ok(ClaimResult::TooManyDevices),
                 _ => assert_eq!(answer["type"], "connected", "{answer}"),
             }
+            if is_shared {
+                device.device = field(&answer, "device");
+            }
+            connection.device.set(device.clone()).unwrap();
             self.connections.0.lock().insert(number, connection);
             Ok(ClaimResult::Claimed(create_session(device, number)))
         })

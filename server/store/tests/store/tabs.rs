@@ -1,0 +1,68 @@
+//! Shared connections by plain gRPC.
+
+use std::time::SystemTime;
+
+use switchboard_api::v1::{self, ItemStatus, claim_response::TabRefusal, register_request::Kind};
+use switchboard_engine::{DirectoryError, FormatFeature, Formats};
+use switchboard_store::StoreConfig;
+
+use crate::{
+    harness::{TestStore, config, device, message, single, start, start_configured},
+    repeated_calls::claim_of_bob,
+    values::connect,
+};
+
+async fn claim_tab(
+    store: &mut TestStore,
+    mut request: v1::ClaimRequest,
+    device_number: u32,
+    tab_number: u32,
+) -> (ItemStatus, TabRefusal) {
+    request.items[0].device = Some(device("bob", device_number));
+    request.items[0].tab_number = tab_number;
+    let result = single(store.sessions.claim(request).await.unwrap().into_inner().results);
+    (result.status(), result.tab_refusal())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tab_is_a_device_with_the_number_of_its_claim_and_needs_no_wake_up() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = start(dir.path()).await;
+    let gateway = store.register("one", Kind::Gateway).await;
+    store.enqueue(message("alice", "bob", 1, b"waits")).await;
+    let accepted = (ItemStatus::Ok, TabRefusal::Unspecified);
+    let invalid = (ItemStatus::Invalid, TabRefusal::Unspecified);
+    for (connection_id, device_number, tab_number, expected) in [
+        (1, 0, 700, accepted),
+        (1, 0, 700, accepted),
+        (2, 0, 700, (ItemStatus::Invalid, TabRefusal::NumberTaken)),
+        (3, 1, 701, invalid),
+        (4, 0, 1, invalid),
+        (5, 0, 65_536, invalid),
+    ] {
+        let request = claim_of_bob(gateway, connection_id);
+        assert_eq!(claim_tab(&mut store, request, device_number, tab_number).await, expected);
+    }
+    assert_eq!(store.locate(b"bob").await.devices, [1, 700]);
+    assert_eq!(store.fetch(device("bob", 700)).await.messages.len(), 1);
+    let primary = v1::stat_request::Item { device: Some(device("bob", 1)), with_push_token: true };
+    assert!(single(connect(&store).stat(vec![primary]).await.unwrap()).connected);
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn before_the_upgrade_a_shared_connection_is_refused_with_that_advice() {
+    let dir = tempfile::tempdir().unwrap();
+    let formats = Formats { oldest: 1, newest: FormatFeature::Tabs.first_format() - 1 };
+    let mut store = start_configured(StoreConfig { formats, ..config(dir.path()) }).await.unwrap();
+    let request = claim_of_bob(store.register("one", Kind::Gateway).await, 1);
+    let refusal = (ItemStatus::Invalid, TabRefusal::ClusterUpgradeNeeded);
+    assert_eq!(claim_tab(&mut store, request, 0, 700).await, refusal);
+
+    let gateway = connect(&store).directory().gateway("own").await.unwrap();
+    let error = gateway.connect_shared("bob", SystemTime::now()).await.unwrap_err();
+    assert!(matches!(error, DirectoryError::Rejected { .. }), "{error}");
+    assert!(error.to_string().contains("switchboard cluster upgrade"), "{error}");
+    assert_eq!(store.locate(b"bob").await.devices, [1]);
+    store.server.shutdown().await;
+}
