@@ -5,17 +5,12 @@
 //! A connection has one batch of sends in flight, so no send can overtake a failed one. The price
 //! is that a shard without a leader also delays the connection's messages to other shards.
 
-use std::{
-    collections::{HashMap, VecDeque},
-    convert::Infallible,
-    sync::Arc,
-    task::Poll,
-};
+use std::{collections::HashMap, sync::Arc};
 
 use futures::{StreamExt as _, future::try_join_all, stream::FuturesOrdered};
 use parking_lot::Mutex;
 use switchboard_engine::{
-    DirectoryError, MessageKind,
+    DirectoryError,
     directory::{Connection, Gateway, SendOutcome},
 };
 use tokio::{
@@ -24,17 +19,32 @@ use tokio::{
 };
 
 use crate::{
+    connection_queues::{ConnectionQueues, QueuedAck, SendLine},
+    delivery::{FETCH_TURNS, MessageDelivery},
     inbox::TaskInbox,
     limits::RELEASE_WAIT_MAX,
     output::PipeOutput,
     protocol::{
-        command::{PipeLogin, PipeMessage},
+        command::{PipeLogin, PipeMessage, PipeMessageId},
         event::{FailureCause, PipeCaller, PipeEvent},
     },
+    window::AckTarget,
 };
 
-/// The sends of one connection that are in flight together.
-const GROUP_SENDS_MAX: usize = 256;
+/// The releases in flight. At the end of the input, all connections close at once.
+const RELEASES_MAX: usize = 4_096;
+
+/// Bounds the calls that all connections have in flight.
+pub(crate) struct CallTurns {
+    fetches: Semaphore,
+    releases: Semaphore,
+}
+
+impl Default for CallTurns {
+    fn default() -> Self {
+        Self { fetches: Semaphore::new(FETCH_TURNS), releases: Semaphore::new(RELEASES_MAX) }
+    }
+}
 
 /// The connections whose `ended` is not written yet, by number. The lock is held to use one entry.
 pub(crate) type OpenConnections = Mutex<HashMap<u64, Arc<TaskInbox<ConnectionQueues>>>>;
@@ -44,7 +54,7 @@ pub(crate) struct PipeConnection {
     pub(crate) window: usize,
     pub(crate) queues: Arc<TaskInbox<ConnectionQueues>>,
     pub(crate) all: Arc<OpenConnections>,
-    pub(crate) release_turns: Arc<Semaphore>,
+    pub(crate) turns: Arc<CallTurns>,
     pub(crate) output: Arc<PipeOutput>,
 }
 
@@ -55,17 +65,18 @@ impl PipeConnection {
         login: Box<PipeLogin>,
         memory: OwnedSemaphorePermit,
     ) {
-        let wants_receipts = login.wants_receipts;
+        let PipeLogin { wants_receipts, is_shared, .. } = *login;
         let connection = match Box::pin(connect(gateway, login)).await {
             Ok(connection) => connection,
             Err(error) => return self.end(error.into()),
         };
         drop(memory);
-        self.output.push(&PipeEvent::Connected { connection: self.number });
+        let device = is_shared.then(|| connection.device().device);
+        self.output.push(&PipeEvent::Connected { connection: self.number, device });
         if let Err(cause) = self.relay(&connection, wants_receipts).await {
             return self.end(cause);
         }
-        let _turn = self.release_turns.acquire().await;
+        let _turn = self.turns.releases.acquire().await;
         // A release that takes longer goes on in the background. One that fails ends with the lease.
         let _ = Box::pin(timeout(RELEASE_WAIT_MAX, connection.close())).await;
         self.end(FailureCause::closed_by_gateway());
@@ -84,34 +95,21 @@ impl PipeConnection {
     ) -> Result<(), FailureCause> {
         let serve_lines =
             async { tokio::try_join!(self.send_all(connection), self.ack_all(connection)) };
+        let delivery = MessageDelivery {
+            number: self.number,
+            window: self.window,
+            wants_receipts,
+            connection,
+            queues: &self.queues,
+            fetch_turns: &self.turns.fetches,
+            output: &self.output,
+        };
         // Deliveries come last: an ended connection gets none, and taking acks makes room for them.
         tokio::select! {
             biased;
             end = connection.ended() => Err(end.into()),
             served = serve_lines => served.map(drop),
-            Err(cause) = self.deliver_all(connection, wants_receipts) => Err(cause),
-        }
-    }
-
-    async fn deliver_all(
-        &self,
-        connection: &Connection,
-        wants_receipts: bool,
-    ) -> Result<Infallible, FailureCause> {
-        loop {
-            self.queues.wait(|queues| queues.poll_room(self.window)).await;
-            self.output.wait_for_delivery_room().await;
-            let Some(message) = connection.next().await? else {
-                return Err(connection.ended().await.into());
-            };
-            if message.kind() == MessageKind::Receipt && !wants_receipts {
-                self.queues.update(|queues| queues.discard(message.seq()));
-                continue;
-            }
-            // Other connections may have taken the room meanwhile.
-            self.output.wait_for_delivery_room().await;
-            self.queues.access(|queues| queues.hand_out(message.seq()));
-            self.output.push(&PipeEvent::message(self.number, &message));
+            Err(cause) = delivery.run() => Err(cause),
         }
     }
 
@@ -137,7 +135,7 @@ impl PipeConnection {
                 Err(cause) if cause.needs_repeat() || connection.end_reason().is_some() => {
                     return Err(connection.end_reason().map_or(cause, FailureCause::from));
                 }
-                Err(cause) => PipeEvent::failure(caller, Some(&id), cause),
+                Err(cause) => PipeEvent::failure(caller, Some(&id.as_given), cause),
             };
             self.output.push(&answer);
         }
@@ -153,7 +151,10 @@ impl PipeConnection {
     }
 
     async fn ack(&self, connection: &Connection, ack: QueuedAck) -> Result<(), DirectoryError> {
-        connection.ack_seq(ack.seq).await?;
+        match ack.target {
+            AckTarget::Seq(seq) => connection.ack_seq(seq).await?,
+            AckTarget::UpTo(seq) => connection.ack_seqs_up_to(seq).await?,
+        }
         if let Some(request) = ack.request {
             self.output.push(&PipeEvent::Done { request });
         }
@@ -162,114 +163,28 @@ impl PipeConnection {
 }
 
 async fn connect(gateway: Gateway, login: Box<PipeLogin>) -> Result<Connection, DirectoryError> {
-    let PipeLogin { device, issued_at, push_token, .. } = *login;
-    match push_token {
-        Some(token) => gateway.connect_with_push_token(device, issued_at, &token).await,
-        None => gateway.connect(device, issued_at).await,
+    let PipeLogin { device, is_shared, issued_at, push_token, ack_up_to, .. } = *login;
+    let connection = match push_token {
+        Some(token) if is_shared => {
+            gateway.connect_shared_with_push_token(device.user, issued_at, &token).await?
+        }
+        None if is_shared => gateway.connect_shared(device.user, issued_at).await?,
+        Some(token) => gateway.connect_with_push_token(device, issued_at, &token).await?,
+        None => gateway.connect(device, issued_at).await?,
+    };
+    if let Some(seq) = ack_up_to {
+        connection.ack_up_to(seq).await?;
     }
+    Ok(connection)
 }
 
 /// Returns the message's id with the result.
 async fn send(
     connection: &Connection,
     queued: SendLine,
-) -> (String, Result<SendOutcome, DirectoryError>) {
+) -> (PipeMessageId, Result<SendOutcome, DirectoryError>) {
     let PipeMessage { id, to, body, ttl } = queued.message;
     let result = connection.send_with_ttl(id.number, to, body, ttl).await;
     drop(queued.memory);
-    (id.text, result)
-}
-
-struct SendLine {
-    message: PipeMessage,
-    memory: OwnedSemaphorePermit,
-}
-
-struct QueuedAck {
-    seq: u64,
-    request: Option<u64>,
-}
-
-/// The work that waits for the task of one connection.
-///
-/// An empty queue keeps no buffer, because most connections are idle.
-#[derive(Default)]
-pub(crate) struct ConnectionQueues {
-    /// Bounded by the memory of all unfinished lines.
-    sends: VecDeque<SendLine>,
-    /// The seqs that the gateway has got and not acknowledged, ascending. At most a window.
-    handed_out: VecDeque<u64>,
-    /// At most two windows: deliveries pause at one, and the gateway can acknowledge another.
-    acks: Vec<QueuedAck>,
-    /// True after `close`. Earlier lines are still served, and later ones are ignored.
-    is_closing: bool,
-}
-
-impl ConnectionQueues {
-    pub(crate) fn add_send(&mut self, message: PipeMessage, memory: OwnedSemaphorePermit) {
-        if !self.is_closing {
-            self.sends.push_back(SendLine { message, memory });
-        }
-    }
-
-    pub(crate) fn add_ack(&mut self, seq: u64, request: Option<u64>) -> Result<(), String> {
-        if self.is_closing {
-            return Ok(());
-        }
-        let Ok(index) = self.handed_out.binary_search(&seq) else {
-            return Err(format!(
-                "the message {seq} was not handed out by this connection, or is acknowledged already"
-            ));
-        };
-        self.handed_out.remove(index);
-        if self.handed_out.is_empty() {
-            self.handed_out = VecDeque::new();
-        }
-        self.acks.push(QueuedAck { seq, request });
-        Ok(())
-    }
-
-    pub(crate) fn close(&mut self) {
-        self.is_closing = true;
-    }
-
-    fn hand_out(&mut self, seq: u64) {
-        self.handed_out.push_back(seq);
-    }
-
-    /// Acknowledges a message that the gateway does not want.
-    fn discard(&mut self, seq: u64) {
-        self.acks.push(QueuedAck { seq, request: None });
-    }
-
-    fn poll_room(&self, window: usize) -> Poll<()> {
-        let has_room = self.handed_out.len() < window && self.acks.len() < window;
-        if has_room && !self.is_closing { Poll::Ready(()) } else { Poll::Pending }
-    }
-
-    /// Returns `None` when the connection is closing and no send is left.
-    fn take_sends(&mut self) -> Poll<Option<Vec<SendLine>>> {
-        let group = if self.sends.len() <= GROUP_SENDS_MAX {
-            std::mem::take(&mut self.sends).into()
-        } else {
-            self.sends.drain(..GROUP_SENDS_MAX).collect()
-        };
-        self.offer_group(group)
-    }
-
-    /// Returns `None` when the connection is closing and no acknowledgement is left.
-    fn take_acks(&mut self) -> Poll<Option<Vec<QueuedAck>>> {
-        let group = std::mem::take(&mut self.acks);
-        self.offer_group(group)
-    }
-
-    fn offer_group<T>(&self, group: Vec<T>) -> Poll<Option<Vec<T>>> {
-        if !group.is_empty() {
-            Poll::Ready(Some(group))
-        } else if self.is_closing {
-            Poll::Ready(None)
-        } else {
-            Poll::Pending
-        }
-    }
+    (id, result)
 }

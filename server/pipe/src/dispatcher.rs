@@ -10,7 +10,8 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    connection::{ConnectionQueues, OpenConnections, PipeConnection},
+    connection::{CallTurns, OpenConnections, PipeConnection},
+    connection_queues::ConnectionQueues,
     inbox::TaskInbox,
     input::InputReads,
     limits::{CALL_BYTES, CONNECTIONS_MAX, UNFINISHED_BYTES_MAX},
@@ -25,8 +26,6 @@ use crate::{
 
 /// The ranges of connection numbers that are remembered. A gateway with a counter needs few.
 const USED_RANGES_MAX: usize = 65_536;
-/// The releases in flight. At the end of the input, all connections close at once.
-const RELEASES_MAX: usize = 4_096;
 
 /// Dropping it aborts all tasks.
 pub(crate) struct LineDispatcher {
@@ -35,7 +34,7 @@ pub(crate) struct LineDispatcher {
     window: usize,
     output: Arc<PipeOutput>,
     connections: Arc<OpenConnections>,
-    release_turns: Arc<Semaphore>,
+    turns: Arc<CallTurns>,
     used_numbers: UsedNumbers,
     watches: Arc<OpenWatches>,
     /// One permit for each byte that unfinished lines may still take.
@@ -56,7 +55,7 @@ impl LineDispatcher {
             window,
             output,
             connections: Arc::default(),
-            release_turns: Arc::new(Semaphore::new(RELEASES_MAX)),
+            turns: Arc::default(),
             used_numbers: UsedNumbers::default(),
             watches: Arc::default(),
             memory: Arc::new(Semaphore::new(UNFINISHED_BYTES_MAX)),
@@ -143,9 +142,9 @@ impl LineDispatcher {
                     queues.update(|queues| queues.add_send(message, memory));
                 }
             }
-            PipeCommand::Ack { connection, seq, request } => {
+            PipeCommand::Ack { connection, target, request } => {
                 if let Some(queues) = self.find_connection(connection)? {
-                    queues.update(|queues| queues.add_ack(seq, request))?;
+                    queues.update(|queues| queues.add_ack(target, request))?;
                 }
             }
             PipeCommand::Close { connection } => {
@@ -199,7 +198,7 @@ impl LineDispatcher {
             window: self.window,
             queues: connections.entry(number).or_default().clone(),
             all: self.connections.clone(),
-            release_turns: self.release_turns.clone(),
+            turns: self.turns.clone(),
             output: self.output.clone(),
         };
         self.tasks.spawn(connection.run(gateway, login, memory));
@@ -259,8 +258,8 @@ async fn try_answer_call(
             let PipeMessage { id, to, body, ttl } = message;
             let caller = PipeCaller::Request(request);
             let answer = match directory.send_with_ttl(from, id.number, to, body, ttl).await {
-                Ok(outcome) => PipeEvent::sent(caller, &id.text, outcome),
-                Err(error) => PipeEvent::failure(caller, Some(&id.text), error.into()),
+                Ok(outcome) => PipeEvent::sent(caller, &id, outcome),
+                Err(error) => PipeEvent::failure(caller, Some(&id.as_given), error.into()),
             };
             output.push(&answer);
         }

@@ -18,6 +18,8 @@
 #![forbid(unsafe_code)]
 
 mod connection;
+mod connection_queues;
+mod delivery;
 mod descriptor;
 mod dispatcher;
 mod inbox;
@@ -27,5 +29,6 @@ mod output;
 pub mod protocol;
 mod server;
 mod watch;
+mod window;
 
 pub use server::{PipeError, PipeServer};

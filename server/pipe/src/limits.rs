@@ -8,6 +8,8 @@ use switchboard_engine::limits::{BODY_BYTES_MAX, USER_BYTES_MAX, WATCHED_USERS_M
 pub const LINE_BYTES_MAX: usize = 1024 * 1024;
 /// No line needs more fields. The limit bounds the search for a field.
 pub(crate) const FIELDS_MAX: usize = 32;
+/// An `error` does not repeat a longer `id`, `request` or `connection`.
+pub(crate) const REPEATED_BYTES_MAX: usize = 32 * 1024;
 
 /// The default number of messages that a connection hands out ahead of their acknowledgements.
 pub const WINDOW_DEFAULT: NonZero<u16> = NonZero::new(64).unwrap();
@@ -35,6 +37,7 @@ const ESCAPE_BYTES: usize = 6;
 const _: () = {
     assert!(ESCAPE_BYTES * BODY_BYTES_MAX < LINE_BYTES_MAX / 2);
     assert!(ESCAPE_BYTES * USER_BYTES_MAX * WATCHED_USERS_MAX < LINE_BYTES_MAX / 2);
+    assert!(3 * ESCAPE_BYTES * REPEATED_BYTES_MAX < LINE_BYTES_MAX);
     assert!(LINE_BYTES_MAX + CALL_BYTES <= UNFINISHED_BYTES_MAX);
     assert!(DELIVERY_BACKLOG_BYTES_MAX < OUTPUT_BACKLOG_BYTES_MAX);
 };

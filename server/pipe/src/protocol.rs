@@ -7,7 +7,7 @@ mod fields;
 use self::{
     command::PipeCommand,
     event::{LineOrigin, PipeEvent},
-    fields::{LineFields, MessageUuid},
+    fields::LineFields,
 };
 use crate::limits::LINE_BYTES_MAX;
 
@@ -96,13 +96,11 @@ impl LineParser {
         } else {
             syntax.and_then(|()| PipeCommand::read(&mut fields))
         };
-        let id: Option<MessageUuid> =
-            if command.is_err() { fields.optional("id").unwrap_or_default() } else { None };
         let origin = LineOrigin {
             line: self.finished_lines,
-            connection: fields.optional("connection").unwrap_or_default(),
-            request: fields.optional("request").unwrap_or_default(),
-            id: id.map(|id| id.text),
+            connection: fields.copy_value("connection"),
+            request: fields.copy_value("request"),
+            id: fields.copy_value("id"),
         };
         Some(ParsedLine { origin, bytes: self.line.len(), command })
     }

@@ -3,12 +3,15 @@
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use switchboard_api::text_id::derive_message_id;
 use switchboard_engine::{
     ALL_DEVICES, AccessPolicy, DeviceId,
     directory::{Devices, SenderRule},
 };
+use uuid::Uuid;
 
-use super::fields::{Base64Field, JsonText, LineFields, MessageUuid, SeqField, quote};
+use super::fields::{Base64Field, IdField, JsonText, LineFields, RepeatedValue, SeqField, quote};
+use crate::window::AckTarget;
 
 const DEFAULT_DEVICE: u16 = 1;
 
@@ -16,7 +19,7 @@ const DEFAULT_DEVICE: u16 = 1;
 pub(crate) enum PipeCommand {
     Connect { connection: u64, login: Box<PipeLogin> },
     Send { connection: u64, message: PipeMessage },
-    Ack { connection: u64, seq: u64, request: Option<u64> },
+    Ack { connection: u64, target: AckTarget, request: Option<u64> },
     Close { connection: u64 },
     Watch { request: u64, users: Vec<Bytes> },
     Unwatch { request: u64 },
@@ -27,14 +30,23 @@ pub(crate) enum PipeCommand {
 #[derive(PartialEq)]
 pub(crate) struct PipeLogin {
     pub(crate) device: DeviceId,
+    pub(crate) is_shared: bool,
     pub(crate) issued_at: SystemTime,
     pub(crate) push_token: Option<String>,
     pub(crate) wants_receipts: bool,
+    pub(crate) ack_up_to: Option<u64>,
+}
+
+#[derive(PartialEq)]
+pub(crate) struct PipeMessageId {
+    /// The id that the recipient sees.
+    pub(crate) number: u128,
+    pub(crate) as_given: RepeatedValue,
 }
 
 #[derive(PartialEq)]
 pub(crate) struct PipeMessage {
-    pub(crate) id: MessageUuid,
+    pub(crate) id: PipeMessageId,
     pub(crate) to: Devices,
     pub(crate) body: Vec<u8>,
     pub(crate) ttl: Duration,
@@ -67,8 +79,8 @@ impl PipeCommand {
             },
             "ack" => {
                 let connection = fields.required("connection")?;
-                let SeqField(seq) = fields.required("seq")?;
-                Self::Ack { connection, seq, request: fields.optional("request")? }
+                let target = read_ack_target(fields)?;
+                Self::Ack { connection, target, request: fields.optional("request")? }
             }
             "close" => Self::Close { connection: fields.required("connection")? },
             "watch" => Self::Watch {
@@ -89,19 +101,32 @@ impl PipeCommand {
 
 impl PipeLogin {
     fn read(fields: &mut LineFields<'_>) -> Result<Self, String> {
+        let device = read_device(fields, "user", "device", DEFAULT_DEVICE)?;
+        let is_shared = fields.optional("shared")?.unwrap_or(false);
+        if is_shared && device.device != DEFAULT_DEVICE {
+            return Err("invalid `device`: a shared connection stands for device 1".to_owned());
+        }
         Ok(Self {
-            device: read_device(fields, "user", "device", DEFAULT_DEVICE)?,
+            device,
+            is_shared,
             issued_at: fields.required("issued_at_ms")?,
             push_token: fields.optional("push_token")?,
             wants_receipts: fields.optional("receipts")?.unwrap_or(false),
+            ack_up_to: fields.optional("ack_up_to")?.map(|SeqField(seq)| seq),
         })
     }
 }
 
 impl PipeMessage {
     fn read(fields: &mut LineFields<'_>) -> Result<Self, String> {
-        let id = fields.required("id")?;
-        let to = read_device(fields, "to", "to_device", ALL_DEVICES)?.into();
+        let IdField(text) = fields.required("id")?;
+        let to = Devices::from(read_device(fields, "to", "to_device", ALL_DEVICES)?);
+        let number = match Uuid::try_parse(&text) {
+            Ok(uuid) => uuid.as_u128(),
+            Err(_) => u128::from_be_bytes(derive_message_id(&text, Some(to.user()))),
+        };
+        let as_given = fields.copy_value("id").ok_or("missing `id`")?;
+        let id = PipeMessageId { number, as_given };
         let body = match fields.optional("base64")? {
             Some(Base64Field(bytes)) => bytes,
             None => fields.required::<String>("text")?.into_bytes(),
@@ -150,6 +175,13 @@ impl DirectoryCall {
             }
         })
     }
+}
+
+fn read_ack_target(fields: &mut LineFields<'_>) -> Result<AckTarget, String> {
+    if let Some(SeqField(seq)) = fields.optional("up_to")? {
+        return Ok(AckTarget::UpTo(seq));
+    }
+    fields.required("seq").map(|SeqField(seq)| AckTarget::Seq(seq))
 }
 
 fn read_device(

@@ -16,19 +16,26 @@ use switchboard_engine::{
 };
 use uuid::Uuid;
 
+use super::{command::PipeMessageId, fields::RepeatedValue};
+
 #[derive(Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub(crate) enum PipeEvent<'a> {
     Ready,
     Connected {
         connection: u64,
+        /// The temporary number of a shared connection.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        device: Option<u16>,
     },
     Message(DeliveryFields<'a>),
     Receipt(DeliveryFields<'a>),
     Sent {
         #[serde(flatten)]
         caller: PipeCaller,
-        id: &'a str,
+        id: &'a RepeatedValue,
+        #[serde(serialize_with = "serialize_uuid")]
+        message_id: Uuid,
         #[serde(skip_serializing_if = "Not::not")]
         is_repeat: bool,
         #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -95,13 +102,18 @@ impl<'a> PipeEvent<'a> {
         }
     }
 
-    pub(crate) fn sent(caller: PipeCaller, id: &'a str, outcome: SendOutcome) -> Self {
+    pub(crate) fn sent(caller: PipeCaller, id: &'a PipeMessageId, outcome: SendOutcome) -> Self {
         let SendOutcome { is_repeat, full_mailboxes, .. } = outcome;
-        Self::Sent { caller, id, is_repeat, full_mailboxes }
+        let message_id = Uuid::from_u128(id.number);
+        Self::Sent { caller, id: &id.as_given, message_id, is_repeat, full_mailboxes }
     }
 
     /// `id` is that of the message, if the call was a send.
-    pub(crate) fn failure(caller: PipeCaller, id: Option<&'a str>, cause: FailureCause) -> Self {
+    pub(crate) fn failure(
+        caller: PipeCaller,
+        id: Option<&'a RepeatedValue>,
+        cause: FailureCause,
+    ) -> Self {
         let fields = FailureFields { caller, id, cause };
         if fields.cause.needs_repeat() { Self::Failed(fields) } else { Self::Refused(fields) }
     }
@@ -123,17 +135,17 @@ pub(crate) enum PipeCaller {
     Request(u64),
 }
 
-/// The numbers by which the gateway recognises an invalid line, as far as they could be read.
+/// The fields by which the gateway recognises an invalid line, as far as they could be read.
 #[derive(PartialEq, Serialize)]
 pub(crate) struct LineOrigin {
     pub(super) line: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) connection: Option<u64>,
+    pub(super) connection: Option<RepeatedValue>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) request: Option<u64>,
+    pub(super) request: Option<RepeatedValue>,
     /// With the id of a `send`, the gateway can refuse one message and keep its device connected.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) id: Option<String>,
+    pub(super) id: Option<RepeatedValue>,
 }
 
 #[derive(Serialize)]
@@ -141,7 +153,7 @@ pub(crate) struct FailureFields<'a> {
     #[serde(flatten)]
     caller: PipeCaller,
     #[serde(skip_serializing_if = "Option::is_none")]
-    id: Option<&'a str>,
+    id: Option<&'a RepeatedValue>,
     #[serde(flatten)]
     cause: FailureCause,
 }
@@ -152,7 +164,7 @@ pub(crate) struct DeliveryFields<'a> {
     /// A string, because a number of JavaScript has only 53 bits.
     #[serde(serialize_with = "serialize_as_string")]
     seq: u64,
-    #[serde(serialize_with = "serialize_as_string")]
+    #[serde(serialize_with = "serialize_uuid")]
     id: Uuid,
     from: NameField<'a>,
     from_device: u16,
@@ -227,6 +239,10 @@ fn serialize_as_string<S: Serializer>(value: &impl Display, to: S) -> Result<S::
     to.collect_str(value)
 }
 
+fn serialize_uuid<S: Serializer>(uuid: &Uuid, to: S) -> Result<S::Ok, S::Error> {
+    to.serialize_str(uuid.hyphenated().encode_lower(&mut Uuid::encode_buffer()))
+}
+
 const UNAVAILABLE: &str = "unavailable";
 
 /// Why a call has failed or a connection has ended.
@@ -267,6 +283,7 @@ impl From<DirectoryError> for FailureCause {
             DirectoryError::ConnectionEnded { reason, .. } => return reason.into(),
             DirectoryError::LoginRevoked { .. } => "revoked",
             DirectoryError::TooManyDevices { .. } => "too_many_devices",
+            DirectoryError::UserHasKeys { .. } => "user_has_keys",
             DirectoryError::TooManyRules { .. } => "too_many_rules",
             DirectoryError::TooManyWatchedUsers { .. } => "too_many_watched_users",
             DirectoryError::UnknownDevice { .. } => "unknown_device",
@@ -293,6 +310,15 @@ fn append_line(value: &impl Serialize, out: &mut Vec<u8>) {
 struct AsciiFormatter;
 
 impl Formatter for AsciiFormatter {
+    /// In valid JSON, a control character can only be white space between two tokens.
+    fn write_raw_fragment<W: ?Sized + Write>(
+        &mut self,
+        writer: &mut W,
+        fragment: &str,
+    ) -> io::Result<()> {
+        fragment.split(['\r', '\t']).try_for_each(|part| self.write_string_fragment(writer, part))
+    }
+
     fn write_string_fragment<W: ?Sized + Write>(
         &mut self,
         writer: &mut W,

@@ -11,21 +11,21 @@ use std::{
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use serde::{
-    Deserialize, Deserializer as _,
+    Deserialize, Deserializer as _, Serialize,
     de::{Error as _, MapAccess, Visitor},
 };
 use serde_json::value::RawValue;
+use switchboard_api::text_id;
 use switchboard_engine::{AccessPolicy, directory::SenderRule};
-use uuid::Uuid;
 
-use crate::limits::FIELDS_MAX;
+use crate::limits::{FIELDS_MAX, REPEATED_BYTES_MAX};
 
 /// An error repeats at most this many characters of an unknown type or field.
 const QUOTED_CHARS_MAX: usize = 40;
 
 struct LineField<'a> {
     name: Cow<'a, str>,
-    json: &'a str,
+    json: &'a RawValue,
     is_used: bool,
 }
 
@@ -53,7 +53,7 @@ impl<'a> LineFields<'a> {
             return Ok(None);
         };
         field.is_used = true;
-        match T::parse(field.json) {
+        match T::parse(field.json.get()) {
             Some(value) => Ok(Some(value)),
             None => Err(format!("invalid `{name}`: must be {}", T::EXPECTED)),
         }
@@ -63,6 +63,15 @@ impl<'a> LineFields<'a> {
         self.optional(name)?.ok_or_else(|| format!("missing `{name}`: must be {}", T::EXPECTED))
     }
 
+    /// Copies a field for an answer, whatever kind of value it has.
+    pub(super) fn copy_value(&self, name: &str) -> Option<RepeatedValue> {
+        let json = self.0.iter().find(|field| field.name == name)?.json;
+        if let Ok(number) = json.get().parse() {
+            return Some(RepeatedValue::Number(number));
+        }
+        (json.get().len() <= REPEATED_BYTES_MAX).then(|| RepeatedValue::Other(json.to_owned()))
+    }
+
     /// A misspelled `device` would otherwise go unnoticed, and revoke all devices of a user.
     pub(super) fn check_all_used(&self) -> Result<(), String> {
         match self.0.iter().find(|field| !field.is_used) {
@@ -70,6 +79,34 @@ impl<'a> LineFields<'a> {
             None => Ok(()),
         }
     }
+}
+
+/// A value of the gateway's line that an answer repeats.
+#[derive(Serialize)]
+#[serde(untagged)]
+pub(crate) enum RepeatedValue {
+    /// The frequent case, which needs no allocation.
+    Number(u64),
+    Other(Box<RawValue>),
+}
+
+impl PartialEq for RepeatedValue {
+    fn eq(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Number(own), Self::Number(other)) => own == other,
+            (Self::Other(own), Self::Other(other)) => own.get() == other.get(),
+            _ => false,
+        }
+    }
+}
+
+/// A string, or the digits of an integer. Programs often have a row's number as a name or an id.
+fn parse_text_or_integer(json: &str) -> Option<Cow<'_, str>> {
+    let digits = json.strip_prefix('-').unwrap_or(json);
+    if digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Some(json.into());
+    }
+    JsonText::parse(json).map(|JsonText(text)| text)
 }
 
 pub(super) fn quote(word: &str) -> String {
@@ -92,7 +129,7 @@ impl<'a> Visitor<'a> for &mut LineFields<'a> {
                 return Err(A::Error::custom(format!("a second field {}", quote(&name))));
             }
             if value.get() != "null" {
-                self.0.push(LineField { name, json: value.get(), is_used: false });
+                self.0.push(LineField { name, json: value, is_used: false });
             }
         }
         Ok(())
@@ -182,11 +219,11 @@ impl FieldValue<'_> for Base64Field {
 
 /// The name of a user.
 impl FieldValue<'_> for Bytes {
-    const EXPECTED: &'static str = "the name of a user, as a string";
+    const EXPECTED: &'static str = "the name of a user, as a string or an integer";
 
     fn parse(json: &str) -> Option<Self> {
-        if let Some(name) = String::parse(json) {
-            return Some(name.into());
+        if let Some(name) = parse_text_or_integer(json) {
+            return Some(name.into_owned().into());
         }
         let mut object = LineFields::default();
         object.add_from(json.as_bytes()).ok()?;
@@ -216,19 +253,14 @@ impl FieldValue<'_> for SeqField {
     }
 }
 
-#[derive(PartialEq)]
-pub(crate) struct MessageUuid {
-    pub(crate) number: u128,
-    /// The answer repeats the gateway's spelling, which may have capitals or lack hyphens.
-    pub(crate) text: String,
-}
+pub(super) struct IdField<'a>(pub(super) Cow<'a, str>);
 
-impl FieldValue<'_> for MessageUuid {
-    const EXPECTED: &'static str = "a UUID, as a string";
+impl<'a> FieldValue<'a> for IdField<'a> {
+    const EXPECTED: &'static str = "a string of 1 to 256 bytes, such as a UUID, or an integer";
 
-    fn parse(json: &str) -> Option<Self> {
-        let text = String::parse(json)?;
-        Some(Self { number: Uuid::try_parse(&text).ok()?.as_u128(), text })
+    fn parse(json: &'a str) -> Option<Self> {
+        let text = parse_text_or_integer(json)?;
+        (1..=text_id::BYTES_MAX).contains(&text.len()).then_some(Self(text))
     }
 }
 

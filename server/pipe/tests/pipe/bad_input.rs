@@ -20,7 +20,12 @@ const BAD_LINES: &str = r#"hello => not a JSON object
 {"type":"ack","connection":1,"seq":"7"} => 7 was not handed out
 {"type":"connect","connection":1,"user":"eve","issued_at_ms":1} => 1 is open already
 {"type":"connect","connection":2,"user":"eve"} => missing `issued_at_ms`
-{"type":"send","connection":1,"id":"7"} => must be a UUID
+{"type":"connect","connection":2,"user":"eve","device":2,"shared":true} => stands for device 1
+{"type":"connect","connection":2,"user":1.5,"issued_at_ms":1} => invalid `user`
+{"type":"connect","connection":2,"user":"eve","issued_at_ms":1,"ack_up_to":"x"} => invalid `ack_up_to`
+{"type":"ack","connection":1,"up_to":"7"} => 7 was not handed out
+{"type":"ack","connection":1,"up_to":"7","seq":"7"} => unexpected field `seq`
+{"type":"send","connection":1,"id":""} => 1 to 256 bytes
 SEND} => missing `text`
 SEND,"text":"\ud83d"} => whole Unicode characters
 SEND,"base64":"?"} => invalid `base64`
@@ -61,6 +66,23 @@ fn an_error_names_its_connection_and_message_even_if_the_rest_cannot_be_read() {
 }
 
 #[test]
+fn an_error_repeats_the_id_the_request_and_the_connection_whatever_they_are() {
+    let mut parent = TestParent::start();
+    let values =
+        [json!("x".repeat(257)), json!("grüß\u{2028}"), json!(-1.5), json!([true]), json!(7)];
+    for value in values {
+        let fields = json!({"type": "send", "connection": value, "request": value, "id": value});
+        parent.write(&fields);
+        parent
+            .expect(&json!({"type": "error", "connection": value, "request": value, "id": value}));
+    }
+    parent.write_bytes(b"{\"id\":[1,\r\t2]}\n");
+    parent.expect(&json!({"type": "error", "id": [1, 2]}));
+    parent.write(&send_line(9, 1, "bob", "for an unknown connection"));
+    parent.expect(&json!({"type": "error", "connection": 9, "id": id(1)}));
+}
+
+#[test]
 fn a_byte_order_mark_cr_lf_empty_lines_and_a_last_line_without_an_end_are_accepted() {
     let mut parent = TestParent::start();
     let health = json!({"type": "health", "request": 1});
@@ -77,7 +99,7 @@ fn the_directory_refuses_values_beyond_its_limits() {
     parent.connect(1, "alice");
     parent.write(&send_line(1, 1, "bob", &"x".repeat(65_537)));
     parent.expect(&json!({"type": "refused", "connection": 1, "id": id(1), "code": "invalid"}));
-    parent.write(&json!({"type": "watch", "request": 1, "users": []}));
+    parent.write(&json!({"type": "watch", "request": 1, "users": [""]}));
     parent.expect(&json!({"type": "refused", "request": 1, "code": "invalid"}));
     parent.write(&json!({"type": "erase", "request": 2, "user": ""}));
     parent.expect(&json!({"type": "refused", "request": 2, "code": "invalid"}));

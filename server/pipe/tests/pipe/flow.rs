@@ -12,7 +12,10 @@ use crate::parent::{ChannelKind, TestParent, connect_line, id, send_line};
 /// Their answers fill a pipe or a socket several times.
 const MANY_LINES: u128 = 10_000;
 
-fn fill_mailbox_of_bob(parent: &TestParent, kinds: impl IntoIterator<Item = MessageKind>) {
+pub(crate) fn fill_mailbox_of_bob(
+    parent: &TestParent,
+    kinds: impl IntoIterator<Item = MessageKind>,
+) {
     let messages = Vec::from_iter((0_u128..).zip(kinds).map(|(number, kind)| Enqueue {
         to_user: "bob".into(),
         to_device: 0,
@@ -29,7 +32,7 @@ fn ack_line(message: &Value) -> Value {
     json!({"type": "ack", "connection": message["connection"], "seq": message["seq"]})
 }
 
-fn close(parent: &mut TestParent, connection: u64) {
+pub(crate) fn close(parent: &mut TestParent, connection: u64) {
     parent.write(&json!({"type": "close", "connection": connection}));
     parent.expect(&json!({"type": "ended", "code": "closed"}));
 }

@@ -62,7 +62,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("switchboard-gateway", &["api", "transport", "sdk", "process"]),
     ("switchboard-chat", &["api", "transport", "sdk", "process"]),
-    ("switchboard-pipe", &["engine"]),
+    ("switchboard-pipe", &["api", "engine"]),
     ("switchboard-loadgen", &["api", "transport", "sdk", "device", "process"]),
     ("switchboard-output", &["api", "sdk", "process"]),
     (
