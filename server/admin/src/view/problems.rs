@@ -7,7 +7,10 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
-use switchboard_api::v1::{ReplacementStatus, SplitProgress};
+use switchboard_api::{
+    NO_ADDRESS,
+    v1::{ReplacementStatus, SplitProgress},
+};
 use switchboard_controller::{find_majority_zone, list_ids};
 
 use super::{
@@ -284,10 +287,13 @@ fn check_split(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
 }
 
 fn check_processes(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
-    for (title, command, processes) in
-        [("Gateway", "gateway", &view.gateways), ("Chat process", "chat", &view.chats)]
-    {
-        if processes.is_empty() {
+    // An application's own gateways send through the store, and need no chat process.
+    let needs_chat = view.gateways.iter().any(|gateway| gateway.address != NO_ADDRESS);
+    for (title, command, processes, is_needed) in [
+        ("Gateway", "gateway", &view.gateways, true),
+        ("Chat process", "chat", &view.chats, needs_chat),
+    ] {
+        if is_needed && processes.is_empty() {
             let problem = format!("No {} is registered", title.to_lowercase());
             let remedy = format!(
                 "Devices cannot send messages. Start `switchboard {command}`, or read in its log \

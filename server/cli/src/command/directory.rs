@@ -43,7 +43,7 @@ const PARENT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Args)]
 #[command(after_help = r#"Examples:
   switchboard directory --name edge-1 --data data
-  switchboard directory --name edge-1 --store 10.0.0.1:7400,10.0.0.2:7400
+  switchboard directory --name "$HOSTNAME-$$" --store 10.0.0.1:7400
   echo '{"type":"locate","request":1,"user":"bob"}' | switchboard directory"#)]
 pub(crate) struct DirectoryCommand {
     /// Name of the gateway, different for each process; without it, no device can connect

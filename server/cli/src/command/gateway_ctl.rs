@@ -203,10 +203,19 @@ impl GatewayDrainArgs {
     async fn find_address(&self, client: &Client) -> Result<String, CommandError> {
         let gateways = client.list_gateways(Kind::Gateway, false).await?;
         let gateway = gateways.into_iter().find(|gateway| gateway.name == self.name);
-        gateway.map(|gateway| gateway.address).ok_or_else(|| {
-            CommandError::new(format!("no live gateway is named `{}`", self.name))
-                .with_help("`switchboard gateway-ctl list` shows the names")
-        })
+        let Some(gateway) = gateway else {
+            let error = CommandError::new(format!("no live gateway is named `{}`", self.name));
+            return Err(error.with_help("`switchboard gateway-ctl list` shows the names"));
+        };
+        if gateway.address == switchboard_api::NO_ADDRESS {
+            let problem = format!(
+                "cannot drain `{}`: it is an application's own gateway, which takes no commands",
+                self.name
+            );
+            let help = "take it out of your load balancer, and then stop its process";
+            return Err(CommandError::new(problem).with_help(help));
+        }
+        Ok(gateway.address)
     }
 }
 

@@ -5,13 +5,16 @@ use std::{path::Path, process::Stdio, time::SystemTime};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use switchboard_harness::TIMEOUT;
+use switchboard_sdk::directory::SYSTEM_USER;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines},
     process::{Child, ChildStdin, ChildStdout, Command},
     time::timeout,
 };
 
-use crate::support::{command, single_store_args, start_ready, store_flag};
+use crate::support::{
+    command, run, run_successfully, single_store_args, start_ready, store_flag, text,
+};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_switchboard");
 
@@ -63,6 +66,11 @@ impl DirectoryChild {
             "push_token": push_token,
         });
         self.call(line, "connected").await;
+    }
+
+    #[cfg(target_os = "linux")]
+    fn anonymous_bytes(&self) -> u64 {
+        crate::memory::read_anonymous_bytes(self.process.id().unwrap())
     }
 
     fn signal(&self, signal: Signal) {
@@ -119,6 +127,53 @@ async fn the_lines_of_a_watch_fail_together_while_the_store_is_away() {
         child.expect("done").await;
     };
     timeout(TIMEOUT, read_answers).await.unwrap();
+}
+
+#[tokio::test]
+async fn an_own_gateway_raises_no_problem_and_cannot_be_drained() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start_ready(command(single_store_args(dir.path())));
+    let store = store_flag(&node);
+    let _child = DirectoryChild::start(&[&store]).await;
+    let status = run_successfully(["cluster", "status", &store]);
+    assert!(!status.contains("No chat process"), "{status}");
+    let drain = run(["gateway-ctl", "drain", "edge", &store]);
+    assert!(!drain.status.success());
+    assert!(text(&drain.stderr).contains("own gateway"), "{drain:?}");
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn backlogs_stay_in_their_mailboxes_until_the_window_admits_them() {
+    const TABS: u64 = 600;
+    const TABS_PER_USER: u64 = 15;
+    let dir = tempfile::tempdir().unwrap();
+    let [data, path] = data_flags(dir.path());
+    let mut child = DirectoryChild::start(&[data, path, "--window", "1"]).await;
+    for user in 0..TABS / TABS_PER_USER {
+        for id in 0..32 {
+            let text = "x".repeat(8_000);
+            let line = json!({
+                "type": "send", "request": 1, "from": SYSTEM_USER, "to": user, "id": id, "text": text,
+            });
+            child.call(line, "sent").await;
+        }
+    }
+    let bytes_before = child.anonymous_bytes();
+    for connection in 0..TABS {
+        let line = json!({
+            "type": "connect",
+            "connection": connection,
+            "user": connection / TABS_PER_USER,
+            "shared": true,
+            "issued_at_ms": SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() * 1000,
+        });
+        child.call(line, "connected").await;
+        child.expect("message").await;
+    }
+    // A whole page for each connection would take 146 MiB.
+    let growth_mib = child.anonymous_bytes().saturating_sub(bytes_before) >> 20;
+    assert!(growth_mib < 64, "{growth_mib} MiB");
 }
 
 #[tokio::test]

@@ -25,7 +25,11 @@ fn start_store(node: u64, data: &Path, flags: &[&str], variables: &[(&str, &str)
 
 /// The memory that the system cannot take back.
 fn resident_bytes(process: &TestProcess) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", process.pid())).unwrap();
+    read_anonymous_bytes(process.pid())
+}
+
+pub(crate) fn read_anonymous_bytes(pid: impl std::fmt::Display) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let kib = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
     kib.trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1024
 }

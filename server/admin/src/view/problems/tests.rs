@@ -23,6 +23,15 @@ fn a_healthy_cluster_needs_no_attention() {
 }
 
 #[test]
+fn own_gateways_need_no_chat_process() {
+    let mut view = ClusterView { chats: Vec::new(), ..ClusterView::for_test(3) };
+    view.gateways[0].address = NO_ADDRESS.to_owned();
+    assert_eq!(problems(&view), [""; 0]);
+    view.gateways.push(Default::default());
+    assert_eq!(problems(&view), ["Warning: No chat process is registered"]);
+}
+
+#[test]
 fn gateways_are_missed_only_where_a_messenger_has_run() {
     let mut view = ClusterView { gateways: Vec::new(), ..ClusterView::for_test(3) };
     assert_eq!(problems(&view), ["Warning: No gateway is registered"]);
