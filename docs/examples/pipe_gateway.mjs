@@ -1,34 +1,29 @@
-// A WebSocket gateway. Arguments: SECRET_FILE PORT, then the flags of `switchboard directory`.
-import { spawn } from "node:child_process";
-import { readFileSync } from "node:fs";
-import { createInterface } from "node:readline";
-import jwt from "jsonwebtoken";
+// A WebSocket gateway on `switchboard directory`. docs/directory.md describes its frames.
+//
+// node pipe_gateway.mjs SECRET_FILE PORT [--back-end SECRET_FILE PORT] FLAGS_OF_THE_DIRECTORY…
+import { createServer } from "node:http";
 import { WebSocketServer } from "ws";
+import { checkToken, connect, FRAME_BYTES_MAX, serve } from "./pipe_directory.mjs";
 
-const [secretFile, port, ...flags] = process.argv.slice(2);
-const secret = readFileSync(secretFile, "utf8").trim();
-const child = spawn("switchboard", ["directory", ...flags], { stdio: ["pipe", "pipe", "inherit"] });
-const sockets = new Map();
-let lastConnection = 0;
+const LOGIN_TIMEOUT_MS = 10_000;
+const PING_INTERVAL_MS = 20_000;
+const UNREAD_BYTES_MAX = 2 ** 25;
 
 function serveDevice(/** @type {any} */ socket) {
-  const connection = ++lastConnection;
-  const loginTimer = setTimeout(() => socket.terminate(), 10_000);
-  const write = (/** @type {string} */ type, fields = {}) => {
-    const line = `${JSON.stringify({ type, connection, ...fields })}\n`;
-    if (!child.stdin.write(line, () => socket.resume())) socket.pause();
-  };
+  /** @type {ReturnType<typeof connect> | undefined} */
+  let connection;
+  const loginTimer = setTimeout(() => socket.terminate(), LOGIN_TIMEOUT_MS);
   socket.on("error", () => socket.terminate());
-  socket.on("close", () => sockets.delete(connection) && write("close"));
+  socket.on("close", () => connection?.close());
   socket.on("message", (/** @type {Buffer} */ frame) => {
     try {
       const { token, ack, id, to, text } = JSON.parse(frame.toString());
-      if (sockets.has(connection) && ack) return write("ack", { seq: ack });
-      if (sockets.has(connection)) return write("send", { id, to, text });
-      const { sub, device, iat } = jwt.verify(token, secret, { algorithms: ["HS256"] });
-      clearTimeout(loginTimer);
-      sockets.set(connection, socket);
-      write("connect", { user: sub, device, issued_at_ms: iat * 1000 });
+      if (!connection) {
+        connection = connect(checkToken(token), (line) => tellDevice(socket, line));
+        return clearTimeout(loginTimer);
+      }
+      const line = ack === undefined ? { type: "send", id, to, text } : { type: "ack", seq: ack };
+      if (!connection.write(line, () => socket.resume())) socket.pause();
     } catch (error) {
       tellDevice(socket, { type: "error", reason: String(error) });
     }
@@ -36,25 +31,35 @@ function serveDevice(/** @type {any} */ socket) {
 }
 
 function tellDevice(/** @type {any} */ socket, /** @type {any} */ line) {
-  const { seq, id, from, text, reason } = line;
-  const type = line.type === "error" && id ? "refused" : line.type;
-  if (socket.bufferedAmount > 2 ** 25) return socket.terminate(); // The device does not read.
+  const { seq, id, from, text, reason, code = "invalid" } = line;
+  const type = line.type === "error" && "id" in line ? "refused" : line.type;
+  if (socket.bufferedAmount > UNREAD_BYTES_MAX) return socket.terminate();
   if (type === "connected") socket.send(JSON.stringify({ ready: true }));
   if (type === "message") socket.send(JSON.stringify({ seq, id, from, text }));
   if (type === "sent") socket.send(JSON.stringify({ sent: id }));
   if (type === "refused") socket.send(JSON.stringify({ refused: id, reason }));
-  if (type !== "ended" && type !== "error") return;
-  socket.send(JSON.stringify({ closed: reason }));
-  socket.close();
-}
-
-for await (const text of createInterface({ input: child.stdout })) {
-  const line = JSON.parse(text);
-  if (sockets.has(line.connection)) tellDevice(sockets.get(line.connection), line);
-  if (line.type === "ready") {
-    const server = new WebSocketServer({ host: "127.0.0.1", port, maxPayload: 2 ** 19 });
-    server.on("listening", () => console.log(`listening ws://127.0.0.1:${server.address().port}`));
-    server.on("connection", serveDevice);
+  if (type === "ended" || type === "error") {
+    socket.send(JSON.stringify({ closed: reason, code }));
+    socket.close();
   }
 }
-process.exit(1); // The directory has exited. This closes all devices.
+
+/** Without pings, a closed laptop would stay online. */
+function closeWhenSilent(/** @type {any} */ socket) {
+  let hasAnswered = true;
+  const timer = setInterval(() => {
+    if (!hasAnswered) return socket.terminate();
+    hasAnswered = false;
+    socket.ping();
+  }, PING_INTERVAL_MS);
+  socket.on("pong", () => {
+    hasAnswered = true;
+  });
+  socket.on("close", () => clearInterval(timer));
+}
+
+const server = createServer((_, response) => response.writeHead(426).end("use a WebSocket"));
+const sockets = new WebSocketServer({ server, maxPayload: FRAME_BYTES_MAX });
+sockets.on("connection", serveDevice);
+sockets.on("connection", closeWhenSilent);
+await serve(server, "ws");
