@@ -24,7 +24,8 @@ class Child:
 
     def __init__(self, site: Site, name: str) -> None:
         command = [str(BINARY), "directory", "--name", name, *site.store]
-        self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        pipe, quiet = subprocess.PIPE, {"SWITCHBOARD_LOG__FILTER": "error"}
+        self.process = subprocess.Popen(command, stdin=pipe, stdout=pipe, env=quiet)
         site.kill_at_end(self.process)
         self.counts: Counter[str] = Counter()
         self.on_line: Callable[[Line], object] = lambda _: None

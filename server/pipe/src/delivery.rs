@@ -8,7 +8,7 @@ use std::{convert::Infallible, time::Duration};
 use switchboard_engine::{
     MessageKind,
     directory::{Connection, Message, backend::PageLimits},
-    limits::DIRECTORY_PAGE_MESSAGES,
+    limits::{DIRECTORY_PAGE_BYTES, DIRECTORY_PAGE_MESSAGES},
 };
 use tokio::{sync::Semaphore, time::timeout};
 
@@ -21,8 +21,8 @@ use crate::{
 
 /// The fetches that are in flight together.
 pub(crate) const FETCH_TURNS: usize = 256;
-/// The bodies of one fetch. With all turns, that makes 32 MiB.
-const FETCH_BYTES_MAX: usize = 128 * 1024;
+/// The fetches in flight share this many bytes of bodies, so a lone connection gets large pages.
+const FETCHING_BYTES: usize = 8 * 1024 * 1024;
 /// A slower fetch goes on without its turn, so that a shard without a leader holds up no other.
 const FETCH_TURN_MAX: Duration = Duration::from_secs(1);
 /// A full window is refilled once half of it is free. A gateway may hold more than half for long, so any
@@ -69,7 +69,9 @@ impl MessageDelivery<'_> {
         if messages_max == 0 {
             return Ok(());
         }
-        let limits = PageLimits { messages_max, bytes_max: FETCH_BYTES_MAX };
+        let fetches = FETCH_TURNS - self.fetch_turns.available_permits();
+        let bytes_max = (FETCHING_BYTES / fetches).min(DIRECTORY_PAGE_BYTES);
+        let limits = PageLimits { messages_max, bytes_max };
         if let Ok(page) = timeout(FETCH_TURN_MAX, self.connection.next_page(limits)).await {
             self.hand_out(&page?);
         }
