@@ -141,9 +141,6 @@ impl Sessions {
         let push_token_error = self.drop_invalid_push_token(&mut item);
         let is_shared = item.tab_number != 0;
         let stage = match validate::claim_item(&item) {
-            Ok(()) if is_shared && !self.replicas.supports(FormatFeature::Tabs) => {
-                ClaimStage::TabRefused(TabRefusal::ClusterUpgradeNeeded)
-            }
             Ok(()) => ClaimStage::Unanswered,
             Err(fault) => ClaimStage::Refused(fault.status()),
         };
@@ -232,6 +229,10 @@ impl Sessions {
             let now_ms = shard.replica.date_now_ms();
             for position in &shard.positions {
                 let item = &mut claims[*position];
+                if item.is_shared && !self.allows_tabs(shard.replica.shard()) {
+                    item.stage = ClaimStage::TabRefused(TabRefusal::ClusterUpgradeNeeded);
+                    continue;
+                }
                 let waited = waited + Duration::from_millis(item.waited_ms.into());
                 if has_marks && !waited.is_zero() && !REPEATED_CLAIM_UNMARKED.is_planted() {
                     item.mark = MarkId::of_claim(&item.claim);
@@ -257,6 +258,12 @@ impl Sessions {
                 };
             }
         }
+    }
+
+    /// The refusal is final, so only the shard's leader may give it. A node that has lost its disk does
+    /// not know the cluster's format, and a leader's copy of the meta group may lag.
+    fn allows_tabs(&self, led_shard: &Shard) -> bool {
+        led_shard.supports(FormatFeature::Tabs) || self.replicas.supports(FormatFeature::Tabs)
     }
 
     /// Proposes the claims that need a log entry, and records their outcomes.
