@@ -7,7 +7,7 @@ use switchboard_engine::{DirectoryError, FormatFeature, Formats};
 use switchboard_store::StoreConfig;
 
 use crate::{
-    harness::{TestStore, config, device, message, single, start, start_configured},
+    harness::{TestStore, config, device, member_config, message, single, start, start_configured},
     repeated_calls::claim_of_bob,
     values::connect,
 };
@@ -64,5 +64,21 @@ async fn before_the_upgrade_a_shared_connection_is_refused_with_that_advice() {
     assert!(matches!(error, DirectoryError::Rejected { .. }), "{error}");
     assert!(error.to_string().contains("switchboard cluster upgrade"), "{error}");
     assert_eq!(store.locate(b"bob").await.devices, [1]);
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_does_not_know_the_format_refuses_no_tab_for_good() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = start_configured(member_config(dir.path(), 4)).await.unwrap();
+    let mut request = claim_of_bob((1, 1), 1);
+    request.items[0].device = Some(device("bob", 0));
+    request.items[0].tab_number = 700;
+    match store.sessions.claim(request).await {
+        Ok(answer) => {
+            assert_eq!(single(answer.into_inner().results).status(), ItemStatus::Unavailable)
+        }
+        Err(status) => assert_eq!(status.code(), tonic::Code::Unavailable),
+    }
     store.server.shutdown().await;
 }
