@@ -89,7 +89,7 @@ impl ShardLogins<'_> {
         let device = &claim.device;
         let (session, login_number) = self.users.read(&device.user, |user| {
             let known = user.device(device.device)?;
-            // Tabs share their token, so another one may have changed it since.
+            // Tabs share one push token, so another tab may have changed it since this claim.
             let keeps_token = claim.push_token.is_empty()
                 || known.is_tab()
                 || known.push_token() == Some(&claim.push_token);

@@ -84,7 +84,7 @@ impl MailboxReader {
         }
     }
 
-    /// Returns the unread messages, after at most one fetch. There may be none.
+    /// Makes at most one fetch, and returns the unread messages. The result may be empty.
     pub(super) async fn read_page(
         &mut self,
         source: MailboxSource<'_>,

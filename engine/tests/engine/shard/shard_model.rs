@@ -264,7 +264,7 @@ impl ShardModel {
         Some((replaced.or(replaced_tab), evicted))
     }
 
-    /// Returns the session of the tab that has made room.
+    /// Returns the session of an older tab, if the new tab has replaced one.
     fn claim_tab(
         &mut self,
         id: &DeviceId,
