@@ -150,4 +150,4 @@ soak *args:
 # Single operations beside their peers: just bench [--bench map].
 bench *args:
     cargo build --profile dist -p switchboard
-    BINARY="$PWD/target/dist/switchboard" cargo bench --profile dist -p switchboard-benches --features peers {{args}}
+    BINARY="$PWD/target/dist/switchboard" cargo bench --profile dist -p switchboard-criterion --features peers {{args}}

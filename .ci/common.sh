@@ -14,7 +14,7 @@ PATH=$conda_tools/bin:$PATH
 test_command=$(sed -n '/<!-- test command -->/,/```$/p' README.md | grep '^cargo ')
 # Cargo's options for all code of the workspace, with the optional parts.
 # shellcheck disable=SC2034 # The scripts use it.
-whole_workspace=(--quiet --workspace --features "switchboard-benches/peers,switchboard-fuzz/libfuzzer")
+whole_workspace=(--quiet --workspace --features "switchboard-criterion/peers,switchboard-fuzz/libfuzzer")
 
 # With huge pages in its allocator, rustc needs about a tenth less time.
 with_huge_pages() { MALLOC_CONF=thp:always,metadata_thp:always "$@"; }

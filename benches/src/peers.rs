@@ -1,6 +1,5 @@
 //! Systems that Switchboard is compared with, configured for the same work and the same guarantees.
 
-#[cfg(feature = "peers")]
 pub mod embedded_queues;
 #[cfg(feature = "peers")]
 pub(crate) mod embedded_values;

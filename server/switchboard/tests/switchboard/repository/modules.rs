@@ -265,7 +265,9 @@ fn modules_of_one_folder_import_each_other_in_one_direction() {
     let mut cycles = Vec::new();
     for package in metadata.workspace_packages() {
         let target = package.targets.iter().find(|it| it.is_lib() || it.is_cdylib() || it.is_bin());
-        let root = target.unwrap().src_path.as_std_path();
+        // A crate of benchmarks has no modules.
+        let Some(target) = target else { continue };
+        let root = target.src_path.as_std_path();
         let mut modules = BTreeMap::new();
         read(root, Vec::new(), root.parent().unwrap(), &mut modules);
         let is_one_file = ["switchboard", "switchboard-allocator"].contains(&package.name.as_str());

@@ -6,9 +6,7 @@ use std::time::{Duration, Instant};
 
 use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, Criterion, Throughput, criterion_group, criterion_main};
-use switchboard_benches::peers::embedded_queues::{
-    DurableQueue, FjallQueue, NewMessage, RedbQueue,
-};
+use switchboard_benches::peers::embedded_queues::{NewMessage, PEER_QUEUES, PeerQueue};
 use switchboard_benches::workload::{BODY_BYTES, device, message, user};
 use switchboard_engine::{Options, Store};
 
@@ -33,8 +31,8 @@ fn bench_store(group: &mut BenchmarkGroup<'_, WallTime>, dir: &Path) {
     });
 }
 
-fn bench_queue<Q: DurableQueue>(group: &mut BenchmarkGroup<'_, WallTime>, dir: &Path) {
-    let queue = Q::open(dir).expect("open");
+fn bench_queue(group: &mut BenchmarkGroup<'_, WallTime>, peer: &PeerQueue, dir: &Path) {
+    let queue = (peer.open)(dir).expect("open");
     let body = [b'x'; BODY_BYTES];
     for first in (0..MESSAGES).step_by(BATCH_MESSAGES as usize) {
         let message =
@@ -43,8 +41,8 @@ fn bench_queue<Q: DurableQueue>(group: &mut BenchmarkGroup<'_, WallTime>, dir: &
         queue.enqueue(&batch).expect("enqueue");
     }
     drop(queue);
-    bench_open(group, Q::NAME, || {
-        let queue = Q::open(dir).expect("open again");
+    bench_open(group, peer.name, || {
+        let queue = (peer.open)(dir).expect("open again");
         let mut messages = Vec::new();
         queue.fetch(&user(0), &mut messages).expect("fetch");
         assert_eq!(messages.len(), 10);
@@ -73,8 +71,9 @@ fn bench_recovery(criterion: &mut Criterion) {
     group.throughput(Throughput::Elements(MESSAGES)).sample_size(10);
     let scratch = || tempfile::tempdir().expect("a directory");
     bench_store(&mut group, scratch().path());
-    bench_queue::<RedbQueue>(&mut group, scratch().path());
-    bench_queue::<FjallQueue>(&mut group, scratch().path());
+    for peer in PEER_QUEUES {
+        bench_queue(&mut group, peer, scratch().path());
+    }
     group.finish();
 }
 

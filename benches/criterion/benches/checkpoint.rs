@@ -8,9 +8,7 @@ use std::time::{Duration, Instant};
 
 use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, Criterion, Throughput, criterion_group, criterion_main};
-use switchboard_benches::peers::embedded_queues::{
-    DurableQueue, FjallQueue, NewMessage, RedbQueue,
-};
+use switchboard_benches::peers::embedded_queues::{NewMessage, PEER_QUEUES, PeerQueue};
 use switchboard_benches::workload::{BODY_BYTES, ShardDriver, claim, message, user};
 use switchboard_engine::fs::{Files, OpenMode, RealFiles};
 use switchboard_engine::{Command, Rules};
@@ -33,9 +31,9 @@ fn time_checkpoint() -> Duration {
     started.elapsed()
 }
 
-fn time_enqueue<Q: DurableQueue>() -> Duration {
+fn time_enqueue(peer: &PeerQueue) -> Duration {
     let dir = tempfile::tempdir().expect("a directory");
-    let queue = Q::open(dir.path()).expect("open");
+    let queue = (peer.open)(dir.path()).expect("open");
     let body = [b'x'; BODY_BYTES];
     let message = |n| NewMessage { to: user(n % USERS), seq: n + 1, expires_at_ms: 0, body: &body };
     let messages: Vec<_> = (0..MESSAGES).map(message).collect();
@@ -67,8 +65,9 @@ fn bench_checkpoints(criterion: &mut Criterion) {
     group.throughput(Throughput::Elements(MESSAGES)).sample_size(10);
     bench(&mut group, "switchboard", time_checkpoint);
     bench(&mut group, "bare write and sync of the bodies", time_bare_write);
-    bench(&mut group, RedbQueue::NAME, time_enqueue::<RedbQueue>);
-    bench(&mut group, FjallQueue::NAME, time_enqueue::<FjallQueue>);
+    for peer in PEER_QUEUES {
+        bench(&mut group, peer.name, || time_enqueue(peer));
+    }
     group.finish();
 }
 

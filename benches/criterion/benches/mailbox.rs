@@ -3,9 +3,7 @@
 
 use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, Criterion, Throughput, criterion_group, criterion_main};
-use switchboard_benches::peers::embedded_queues::{
-    DurableQueue, FjallQueue, NewMessage, RedbQueue,
-};
+use switchboard_benches::peers::embedded_queues::{NewMessage, PEER_QUEUES, PeerQueue};
 use switchboard_benches::workload::{BODY_BYTES, device, message, user};
 use switchboard_engine::{Options, Store};
 
@@ -33,12 +31,12 @@ fn bench_store(group: &mut BenchmarkGroup<'_, WallTime>) {
     });
 }
 
-fn bench_queue<Q: DurableQueue>(group: &mut BenchmarkGroup<'_, WallTime>) {
+fn bench_queue(group: &mut BenchmarkGroup<'_, WallTime>, peer: &PeerQueue) {
     let dir = tempfile::tempdir().expect("a directory");
-    let queue = Q::open(dir.path()).expect("open");
+    let queue = (peer.open)(dir.path()).expect("open");
     let body = [b'x'; BODY_BYTES];
     let mut iteration = 0;
-    group.bench_function(Q::NAME, |bencher| {
+    group.bench_function(peer.name, |bencher| {
         bencher.iter(|| {
             let first = iteration * MESSAGES + 1;
             let to = user(iteration % USERS);
@@ -58,8 +56,9 @@ fn bench_mailboxes(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("mailbox/enqueue, fetch, ack 64, fsynced");
     group.throughput(Throughput::Elements(MESSAGES)).sample_size(20);
     bench_store(&mut group);
-    bench_queue::<RedbQueue>(&mut group);
-    bench_queue::<FjallQueue>(&mut group);
+    for peer in PEER_QUEUES {
+        bench_queue(&mut group, peer);
+    }
     group.finish();
 }
 

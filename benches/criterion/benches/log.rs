@@ -7,9 +7,7 @@ use std::{path::Path, sync::Arc};
 use bytes::Bytes;
 use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, Criterion, Throughput, criterion_group, criterion_main};
-use switchboard_benches::peers::embedded_queues::{
-    DurableQueue, FjallQueue, NewMessage, RedbQueue,
-};
+use switchboard_benches::peers::embedded_queues::{NewMessage, PEER_QUEUES, PeerQueue};
 use switchboard_benches::workload::{BODY_BYTES, user};
 use switchboard_engine::fs::{Files, OpenMode, RealFiles};
 use switchboard_engine::log::{Log, LogOptions, Record};
@@ -63,11 +61,11 @@ fn bench_bare_writes(group: &mut BenchmarkGroup<'_, WallTime>, dir: &Path, batch
     });
 }
 
-fn bench_queue<Q: DurableQueue>(group: &mut BenchmarkGroup<'_, WallTime>, dir: &Path, batch: u64) {
-    let queue = Q::open(dir).expect("open");
+fn bench_queue(group: &mut BenchmarkGroup<'_, WallTime>, peer: &PeerQueue, dir: &Path, batch: u64) {
+    let queue = (peer.open)(dir).expect("open");
     let body = [1; BODY_BYTES];
     let mut next_seq = 1;
-    group.bench_function(Q::NAME, |bencher| {
+    group.bench_function(peer.name, |bencher| {
         bencher.iter(|| {
             let message =
                 |seq| NewMessage { to: user(seq % 1_000), seq, expires_at_ms: 0, body: &body };
@@ -85,8 +83,9 @@ fn bench_appends(criterion: &mut Criterion) {
         let scratch = || tempfile::tempdir().expect("a directory");
         bench_log(&mut group, scratch().path(), batch);
         bench_bare_writes(&mut group, scratch().path(), batch);
-        bench_queue::<RedbQueue>(&mut group, scratch().path(), batch);
-        bench_queue::<FjallQueue>(&mut group, scratch().path(), batch);
+        for peer in PEER_QUEUES {
+            bench_queue(&mut group, peer, scratch().path(), batch);
+        }
         group.finish();
     }
 }

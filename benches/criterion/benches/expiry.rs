@@ -8,9 +8,7 @@ use std::time::{Duration, Instant};
 
 use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, Criterion, Throughput, criterion_group, criterion_main};
-use switchboard_benches::peers::embedded_queues::{
-    DurableQueue, FjallQueue, NewMessage, RedbQueue,
-};
+use switchboard_benches::peers::embedded_queues::{NewMessage, PEER_QUEUES, PeerQueue};
 use switchboard_benches::workload::{BODY_BYTES, STAMP_MS, ShardDriver, message, user};
 use switchboard_engine::{Command, Rules, limits::EXPIRY_ROUND_MS};
 
@@ -44,9 +42,9 @@ fn time_shard() -> Duration {
     elapsed
 }
 
-fn time_queue<Q: DurableQueue>() -> Duration {
+fn time_queue(peer: &PeerQueue) -> Duration {
     let dir = tempfile::tempdir().expect("a directory");
-    let queue = Q::open(dir.path()).expect("open");
+    let queue = (peer.open)(dir.path()).expect("open");
     let body = [b'x'; BODY_BYTES];
     let message = |n| NewMessage {
         to: user(n % USERS),
@@ -73,8 +71,9 @@ fn bench_expiry(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("expiry/20,000 of 40,000 messages");
     group.throughput(Throughput::Elements(MESSAGES / 2)).sample_size(10);
     bench(&mut group, "switchboard", time_shard);
-    bench(&mut group, RedbQueue::NAME, time_queue::<RedbQueue>);
-    bench(&mut group, FjallQueue::NAME, time_queue::<FjallQueue>);
+    for peer in PEER_QUEUES {
+        bench(&mut group, peer.name, || time_queue(peer));
+    }
     group.finish();
 }
 
