@@ -42,4 +42,9 @@ jobs:
         with:
           init-shell: none
       - run: rustup component add clippy rustfmt
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.script }}
+          # Pull requests read the cache of `main`, and would only evict it.
+          save-if: ${{ github.ref == 'refs/heads/main' }}
       - run: .ci/${{ matrix.script }}

@@ -23,6 +23,9 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.simulation }}
       - run: scripts/fresh-seeds 60 ${{ matrix.simulation }}
       # Another build gives a seed another run, so only this program is sure to repeat the failure.
       - if: failure() && matrix.simulation == 'system'
