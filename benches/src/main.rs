@@ -65,9 +65,11 @@ struct ReportArgs {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: switchboard-benches fill-page report.json README.md")]
 struct FillPageArgs {
-    /// File written by `report --json`
-    json: PathBuf,
-    /// Page with tables between `<!-- figures: ID ... -->` and `<!-- end of figures -->`
+    /// Files written by `report --json`; a row of a later file replaces that of an earlier one
+    #[arg(required = true)]
+    json: Vec<PathBuf>,
+    /// Page with tables between `<!-- figures: ID ... -->` and `<!-- end of figures -->`, or with
+    /// headlines and their chart, as in the README
     page: PathBuf,
 }
 

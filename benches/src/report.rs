@@ -1,6 +1,7 @@
 //! The report: measures rows, prints their entries as a table, and writes JSON, Markdown and
 //! plots.
 
+mod headlines;
 mod markdown;
 
 use std::path::{Path, PathBuf};
@@ -43,11 +44,24 @@ pub fn run_report(run: &BenchRun, names: &[String], files: &ReportFiles) -> Resu
     measure_rows(run, &rows, files)
 }
 
-/// Fills the tables of a Markdown page with the entries of a report that was saved as JSON.
-pub fn fill_page(json: &Path, page: &Path) -> Result<()> {
-    let entries: Vec<ReportEntry> = serde_json::from_str(&read_file(json)?)
-        .with_context(|| format!("{} is not a report of this version", json.display()))?;
-    write_file(page, &markdown::fill_page(&read_file(page)?, &entries)?)
+/// Fills the tables and the chart of a Markdown page with the entries of reports that were saved as
+/// JSON. A row of a later report replaces that of an earlier one.
+pub fn fill_page(reports: &[PathBuf], page: &Path) -> Result<()> {
+    let mut entries: Vec<ReportEntry> = Vec::new();
+    for report in reports {
+        let later: Vec<ReportEntry> = serde_json::from_str(&read_file(report)?)
+            .with_context(|| format!("{} is not a report of this version", report.display()))?;
+        entries.retain(|entry| later.iter().all(|new| new.row() != entry.row()));
+        entries.extend(later);
+    }
+    let text = markdown::fill_page(&read_file(page)?, &entries)?;
+    match headlines::fill_headlines(&text, &entries)? {
+        Some(filled) => {
+            write_file(&page.with_file_name(filled.chart_file), &filled.chart)?;
+            write_file(page, &filled.page)
+        }
+        None => write_file(page, &text),
+    }
 }
 
 fn measure_rows(run: &BenchRun, rows: &[&ReportRow], files: &ReportFiles) -> Result<()> {

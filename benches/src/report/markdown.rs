@@ -10,7 +10,7 @@ use crate::rows::find_row;
 
 /// Starts the tables in a page. The ids of their entries follow, and then `-->`.
 const TABLES_START: &str = "<!-- figures:";
-const TABLES_END: &str = "<!-- end of figures -->";
+pub(super) const TABLES_END: &str = "<!-- end of figures -->";
 /// Values that differ by less than this factor are a tie.
 const TIE: f64 = 1.03;
 
@@ -141,7 +141,7 @@ fn format_values(entries: &[&ReportEntry]) -> String {
 }
 
 /// Makes `value` bold if no value of `all` is better and one is worse.
-fn format_value(value: f64, unit: &str, all: &[f64], is_higher_better: bool) -> String {
+pub(super) fn format_value(value: f64, unit: &str, all: &[f64], is_higher_better: bool) -> String {
     let is_better =
         |one: f64, other: f64| if is_higher_better { one > other * TIE } else { one * TIE < other };
     let is_best = all.iter().all(|other| !is_better(*other, value))
@@ -151,7 +151,7 @@ fn format_value(value: f64, unit: &str, all: &[f64], is_higher_better: bool) -> 
 }
 
 /// Rounds to three significant digits, which is more than two runs have in common.
-fn format_rounded(value: f64) -> String {
+pub(super) fn format_rounded(value: f64) -> String {
     let rounded: f64 = format!("{value:.2e}").parse().unwrap_or(value);
     if rounded < 1000.0 { rounded.to_string() } else { format_number(rounded).replace(' ', ",") }
 }
