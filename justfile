@@ -82,9 +82,9 @@ proto:
 book:
     scripts/book
 
-# Write docs/reference after a change of a command or a setting.
+# Write docs/reference after a change of a command, a setting, a route, a metric or an error's reason.
 reference:
-    UPDATE_REFERENCE=1 cargo test -p switchboard-cli --lib reference
+    UPDATE_REFERENCE=1 cargo test --workspace --lib --test switchboard reference
 
 # Build client/web/dist after a change of client/core or client/web.
 web:

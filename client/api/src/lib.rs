@@ -16,6 +16,8 @@ pub mod limits;
 pub mod locate;
 pub mod own_copy;
 mod pre_encoded;
+#[doc(hidden)]
+pub mod reasons;
 #[cfg(feature = "grpc")]
 #[doc(hidden)]
 pub mod rpc;

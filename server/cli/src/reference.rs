@@ -14,7 +14,7 @@ use self::settings::Configuration;
 use crate::Cli;
 use crate::command::dev::DevConfig;
 
-const UPDATE_COMMAND: &str = "UPDATE_REFERENCE=1 cargo test -p switchboard-cli --lib reference";
+const UPDATE_COMMAND: &str = "just reference";
 
 const CONVENTIONS: &str = "\
 - Results go to standard output, as a table or, with `--output json`, as JSON. All else goes to standard error.

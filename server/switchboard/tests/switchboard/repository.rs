@@ -5,6 +5,9 @@ mod documentation;
 mod metrics;
 mod modules;
 mod permissions;
+mod reasons;
+mod routes;
+mod versions;
 mod web_client;
 
 use std::path::{Path, PathBuf};
@@ -40,4 +43,21 @@ fn list_files(endings: &[&str]) -> Vec<PathBuf> {
     assert!(!files.is_empty(), "no file ends in one of {endings:?}");
     files.sort();
     files
+}
+
+/// Reads a file of Rust up to its unit tests.
+fn read_without_tests(file: &Path) -> String {
+    let code = std::fs::read_to_string(file).unwrap();
+    code.split("\nmod tests {").next().unwrap().to_owned()
+}
+
+/// Compares a page of `docs/reference` with `text`. With `UPDATE_REFERENCE`, writes the page first.
+fn check_reference_page(name: &str, text: &str) {
+    let text = format!("<!-- Generated from the code. To update: just reference -->\n\n{text}");
+    let file = repository_root().join(format!("docs/reference/{name}.md"));
+    if std::env::var_os("UPDATE_REFERENCE").is_some() {
+        std::fs::write(&file, &text).unwrap();
+    }
+    let is_current = std::fs::read_to_string(&file).is_ok_and(|stored| stored == text);
+    assert!(is_current, "docs/reference/{name}.md is out of date: run `just reference`");
 }
