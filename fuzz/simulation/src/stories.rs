@@ -8,6 +8,7 @@
 mod back_end;
 mod campaign_clients;
 mod devices;
+mod operator;
 mod own_gateway;
 mod redis;
 mod scene;
@@ -78,6 +79,7 @@ pub(crate) const STORIES: &[Story] = &[
     story!("conversation", Short, App, own_gateway::converse),
     story!("watched-friend", Short, App, own_gateway::watch_friend),
     story!("tabs", Short, App, tabs::read_in_several_tabs),
+    story!("operator-reads-the-load", Short, App, operator::read_load),
     story!("device-visits", Short, Outside, devices::visit),
     story!("device-changes-gateway", Short, Outside, devices::change_gateway),
     story!("device-keeps-writing", Short, Outside, devices::keep_writing),

@@ -10,7 +10,7 @@ use switchboard_api::v1::{self, register_request::Kind};
 use switchboard_controller::Controller;
 use switchboard_messaging::Leases;
 use switchboard_node::{
-    ClusterHistory, Forwarder, Leaders, NodeValues, Replicas, StoreNode, Watches,
+    ClusterHistory, Forwarder, Leaders, LoadMonitor, NodeValues, Replicas, StoreNode, Watches,
 };
 use switchboard_service::Shutdown;
 use tokio::time::timeout;
@@ -51,6 +51,7 @@ pub struct Admin {
     /// The status of this node and of the others.
     pub statuses: Arc<NodeStatuses>,
     pub history: Arc<ClusterHistory>,
+    pub load: Arc<LoadMonitor>,
     pub history_keeper: Arc<HistoryKeeper>,
     pub(crate) probes: Arc<Probes>,
     pub(crate) comparison: Arc<ReplicaComparison>,
@@ -106,7 +107,8 @@ impl Admin {
         shutdown.spawn_until_triggered(members.clone().keep_cells_connected());
         shutdown.spawn_until_triggered(controller.run());
 
-        shutdown.spawn_until_triggered(watch_shard_load(replicas.clone(), statuses.clone()));
+        let shard_load = watch_shard_load(replicas.clone(), node.load.clone(), statuses.clone());
+        shutdown.spawn_until_triggered(shard_load);
 
         Arc::new(Self {
             replicas: replicas.clone(),
@@ -119,6 +121,7 @@ impl Admin {
             members,
             statuses,
             history: node.history.clone(),
+            load: node.load.clone(),
             history_keeper,
             probes,
             comparison,

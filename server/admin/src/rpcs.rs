@@ -217,6 +217,13 @@ rpc_table! {
         },
     }
 
+    // What is busy.
+    LoadService::Get for [Operator] {
+        serve: Ok(admin.load.collect().await),
+        forward: Load,
+        answer: Ok(admin.load.report()),
+    }
+
     [between nodes] {
         // The leader of the meta group answers.
         ChangePlacement => admin.placement.change_placement(request).await,

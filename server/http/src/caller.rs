@@ -62,13 +62,16 @@ impl ApiCaller {
         self.key_id().map_or(name.clone(), |id| format!("{name} (key {id})"))
     }
 
+    pub fn allows(&self, scope: Scope) -> bool {
+        match self {
+            Self::Key(key) => key.allows(scope),
+            Self::Local(access) => access.scopes.contains(&scope),
+        }
+    }
+
     /// The names of the scopes that the caller may use.
     pub fn scope_names(&self) -> Vec<&'static str> {
-        let is_allowed = |scope: &Scope| match self {
-            Self::Key(key) => key.allows(*scope),
-            Self::Local(access) => access.scopes.contains(scope),
-        };
-        Scope::ALL.into_iter().filter(is_allowed).map(Scope::name).collect()
+        Scope::ALL.into_iter().filter(|scope| self.allows(*scope)).map(Scope::name).collect()
     }
 }
 

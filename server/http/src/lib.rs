@@ -14,6 +14,7 @@ mod access;
 mod body;
 mod caller;
 pub mod limits;
+mod load;
 mod messages;
 mod problem;
 mod reports;
@@ -35,7 +36,8 @@ use bytes::Bytes;
 use serde_json::Value;
 use switchboard_messaging::Messaging;
 use switchboard_node::{
-    NodeHealth, NodeValues, Replicas, Scope, check_api_key, limits::RETRY_AFTER, may_lack_api_key,
+    LoadMonitor, NodeHealth, NodeValues, Replicas, Scope, check_api_key, limits::RETRY_AFTER,
+    may_lack_api_key,
 };
 use switchboard_process::{
     Shutdown,
@@ -49,6 +51,7 @@ use tokio::time::timeout;
 use self::{
     body::{RequestBody, read_body},
     caller::{LOCAL_PREFIX, LOCAL_SCOPES, WrongKeyCounter},
+    load::AnsweredRequest,
     messages::UuidRecipients,
 };
 
@@ -79,6 +82,7 @@ pub struct HttpApi {
 struct RequestGuard {
     replicas: Arc<Replicas>,
     health: Arc<NodeHealth>,
+    load: Arc<LoadMonitor>,
     shutdown: Shutdown,
     wrong_keys: WrongKeyCounter,
     local_access: LocalAccess,
@@ -102,6 +106,7 @@ pub fn http_router(
     let guard = Arc::new(RequestGuard {
         replicas: store.replicas.clone(),
         health: store.health.clone(),
+        load: store.load.clone(),
         shutdown: store.shutdown.clone(),
         wrong_keys: WrongKeyCounter::default(),
         local_access,
@@ -187,8 +192,9 @@ impl RequestGuard {
         {
             return Err(out_of_service(&reason, Some(RETRY_AFTER)).into());
         }
+        let began_at = Instant::now();
         let answer = answer_within_budget(route, request, account);
-        tokio::select! {
+        let answer = tokio::select! {
             biased;
             answer = timeout(limits::API_ANSWER_TIMEOUT, answer) => {
                 answer.unwrap_or_else(|_| Err(ProblemDetails::timeout()))
@@ -196,7 +202,12 @@ impl RequestGuard {
             reason = self.health.wait_for_outage(), if route.needs_service => {
                 Err(out_of_service(&reason, None).into())
             }
+        };
+        if route.needs_service {
+            let request = AnsweredRequest { route, head: &head, path, caller };
+            request.record(&self.load, &self.replicas, began_at.elapsed());
         }
+        answer
     }
 
     fn open_account(&self, request: &Parts) -> Arc<ClientAccount> {

@@ -96,9 +96,15 @@ impl ApiRequest {
                 .zip(&mut values)
                 .find(|(known, value)| **known == name && value.is_none());
             let (_, slot) = slot.ok_or_else(|| ProblemDetails::unknown_parameter(name, "query"))?;
-            *slot = Some(percent_decode_str(&value.replace('+', " ")).collect());
+            *slot = Some(decode_parameter(value));
         }
         Ok(values)
+    }
+
+    /// Decodes one parameter of the query, whatever others it has.
+    pub(crate) fn find_parameter(&self, name: &str) -> Option<Bytes> {
+        let mut parameters = self.query.split('&').filter_map(|it| it.split_once('='));
+        parameters.find(|(known, _)| *known == name).map(|(_, value)| decode_parameter(value))
     }
 
     /// Refuses a `DELETE` with a body. No route reads it, but it may be meant to limit the effect.
@@ -127,6 +133,10 @@ impl ApiRequest {
         };
         parse().map_err(|error| ProblemDetails::invalid_json(&error))
     }
+}
+
+fn decode_parameter(value: &str) -> Bytes {
+    percent_decode_str(&value.replace('+', " ")).collect()
 }
 
 /// `None` unless `digits` are pairs of hexadecimal digits.

@@ -8,9 +8,9 @@ use switchboard_api::{
     v1::{self, ItemStatus},
     validate,
 };
-use switchboard_node::{StreamSender, end_with_error};
+use switchboard_node::{RequestTarget, StreamSender, end_with_error};
 use switchboard_service::{
-    budget::{Charge, ClientAccount},
+    budget::Charge,
     grpc::{Caller, Patience},
 };
 use switchboard_transport::{InProcessNetwork, IncomingMessages, Responder};
@@ -27,7 +27,7 @@ impl Messaging {
         let this = Arc::downgrade(self);
         local.offer_streams(&self.replicas.raft().options().address, move |requests, responses| {
             let this = this.upgrade().ok_or_else(errors::shutting_down)?;
-            Ok(Box::pin(this.answer_requests(requests, responses, Patience::NONE, None)))
+            Ok(Box::pin(this.answer_requests(requests, responses, None)))
         });
     }
 
@@ -39,21 +39,21 @@ impl Messaging {
         caller: Caller,
     ) {
         let responder = Responder::Remote(responses.clone());
-        let answered = self.answer_requests(requests, responder, caller.patience, caller.account);
+        let answered = self.answer_requests(requests, responder, Some(caller));
         if let Err(error) = answered.await {
             end_with_error(&responses, error).await;
         }
     }
 
     /// Serves a stream until the client or the node ends it. Before it returns, it answers every
-    /// request that it has read.
+    /// request that it has read. `caller` is `None` for a chat in this process.
     async fn answer_requests(
         self: Arc<Self>,
         mut requests: IncomingMessages<v1::EnqueueStreamRequest>,
         mut responses: Responder<v1::EnqueueStreamResponse>,
-        patience: Patience,
-        account: Option<Arc<ClientAccount>>,
+        caller: Option<Caller>,
     ) -> Result<(), Status> {
+        let account = caller.as_ref().and_then(|caller| caller.account.as_ref());
         let mut in_flight = FuturesUnordered::new();
         let mut answered = VecDeque::new();
         let mut items_in_flight = 0;
@@ -75,9 +75,9 @@ impl Messaging {
                     Ok(Some(request)) => {
                         let items = request.request.as_ref().map_or(0, |r| r.items.len());
                         items_in_flight += items;
-                        let mut charge = account.as_ref().map(|it| Charge::new(it, 0));
+                        let mut charge = account.map(|it| Charge::new(it, 0));
                         is_over_budget = charge.as_mut().is_some_and(|it| !admit(it, &request));
-                        let answer = self.answer_on_stream(request, patience, charge);
+                        let answer = self.answer_on_stream(request, caller.as_ref(), charge);
                         let mut answer = Box::pin(answer.map(move |response| (items, response)));
                         // The first poll gives the messages their place, before the next are read.
                         match unconstrained(&mut answer).now_or_never() {
@@ -112,7 +112,7 @@ impl Messaging {
     async fn answer_on_stream(
         &self,
         request: v1::EnqueueStreamRequest,
-        patience: Patience,
+        caller: Option<&Caller>,
         _charge: Option<Charge>,
     ) -> v1::EnqueueStreamResponse {
         let id = request.id;
@@ -121,6 +121,10 @@ impl Messaging {
         // The stream carries requests of many callers, so a failed request does not end the stream.
         let response = match validate::enqueue_request(&request) {
             Ok(()) => {
+                let _timer = self.load.begin_call("Enqueue", caller, &request.items, |item| {
+                    RequestTarget::user(v1::EnqueueRequest::user(item))
+                });
+                let patience = caller.map_or(Patience::NONE, |caller| caller.patience);
                 let enqueued = self.answer_by_leaders(request, patience).await;
                 enqueued.unwrap_or_else(|error| refuse_all(item_status_of(&error), items))
             }

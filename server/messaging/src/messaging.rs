@@ -4,7 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use switchboard_api::limits::LEASE_MS;
 use switchboard_engine::{AccessPolicy, FormatFeature};
-use switchboard_node::{Forwarder, Leaders, NodeHealth, PeerNodes, Replicas, StoreNode, Watches};
+use switchboard_node::{
+    Forwarder, Leaders, LoadMonitor, NodeHealth, PeerNodes, Replicas, StoreNode, Watches,
+};
 use switchboard_service::Shutdown;
 
 use crate::{
@@ -62,6 +64,7 @@ pub struct Messaging {
     pub(crate) watches: Arc<Watches>,
     pub shutdown: Shutdown,
     pub health: Arc<NodeHealth>,
+    pub load: Arc<LoadMonitor>,
     pub leases: Arc<Leases>,
     pub chats: Arc<ChatProcesses>,
     pub mailboxes: Arc<Mailboxes>,
@@ -81,7 +84,7 @@ impl Messaging {
         let StoreNode { peers, replicas, leaders, forwarder, watches, shutdown, .. } = node;
         let leases = Leases::new(replicas, shutdown, options.lease, options.login_limit());
         let notices = GatewayNotices::new(replicas, peers.credentials(), shutdown);
-        let locator = Locator::new(replicas, peers, forwarder, shutdown);
+        let locator = Locator::new(replicas, peers, forwarder, &node.load, shutdown);
         let revocations = Revocations::new(replicas, &notices);
         let access = AccessLists::new(replicas, &notices, options.default_policy);
         let chats = ChatProcesses::start(replicas, peers.credentials(), shutdown);
@@ -103,6 +106,7 @@ impl Messaging {
             watches: watches.clone(),
             shutdown: shutdown.clone(),
             health: node.health.clone(),
+            load: node.load.clone(),
             mailboxes: Mailboxes::new(replicas, options.default_policy),
             sessions: Sessions::new(replicas, &notices),
             session_events: SessionEvents::new(replicas, peers, leaders, &locator, shutdown),

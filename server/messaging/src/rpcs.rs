@@ -12,8 +12,8 @@ use switchboard_api::{
 };
 use switchboard_node::{
     Destination::{self, MetaLeader, ShardLeader, UserLeader},
-    HoldRule, Reach, StreamSender, check_batch, check_operator_if, check_peer, measure_call,
-    rpc_table, spawn_stream, valid,
+    HoldRule, Reach, RequestTarget, StreamSender, check_batch, check_operator_if, check_peer,
+    measure_call, rpc_table, spawn_stream, valid,
 };
 use switchboard_service::{
     CertificateRole,
@@ -440,9 +440,11 @@ fn answer_local_batch<R: BatchRequest + WireMessage + Clone>(
     rpc: &'static str,
     request: &AnyMessage,
 ) -> Option<LocalResponse> {
-    let request = request.downcast_ref::<R>()?.clone();
+    let mut request = request.downcast_ref::<R>()?.clone();
     let store = store.clone();
     Some(Box::pin(measure_call(rpc, store.shutdown.hold(), async move {
+        let items = request.items_mut();
+        let _timer = store.load.begin_call(rpc, None, items, |it| RequestTarget::user(R::user(it)));
         let response = store.answer_by_leaders(request, Patience::NONE);
         Ok(Box::new(response.await?) as Box<dyn Any + Send>)
     })))
@@ -451,7 +453,9 @@ fn answer_local_batch<R: BatchRequest + WireMessage + Clone>(
 fn answer_local_fetch(store: Arc<Messaging>, request: &AnyMessage) -> Option<LocalResponse> {
     let request = request.downcast_ref::<v1::FetchRequest>()?.clone();
     Some(Box::pin(measure_call("Fetch", store.shutdown.hold(), async move {
-        let node = store.forwarder.find_node(Destination::UserLeader(user_of(&request.device)))?;
+        let destination = Destination::UserLeader(user_of(&request.device));
+        let _timer = store.load.begin_call_to("Fetch", None, destination);
+        let node = store.forwarder.find_node(destination)?;
         let response = store.forwarder.ask_node(node, request, |it| store.answer_here(it));
         Ok(Box::new(response.await?) as Box<dyn Any + Send>)
     })))

@@ -8,6 +8,7 @@
 //!  health.rs       whether the node is ready, or out of service
 //!    ▼
 //!  history.rs      the last events of the cluster
+//!  load/           the busiest keys, users and clients, and the slowest calls
 //!  values/         the key-value store, in the types of the engine
 //!    ▼
 //!  cluster/        the replicas here, the other nodes, and which of them answers
@@ -29,6 +30,7 @@ mod health;
 mod history;
 mod latencies;
 pub mod limits;
+mod load;
 mod responses;
 mod store_node;
 mod values;
@@ -73,6 +75,10 @@ pub use self::{
     },
     health::{NodeHealth, describe_alarm},
     history::{ClusterHistory, EventKind, HistoryFileError, NewEvent, name_caller, record_call},
+    load::{
+        CallTimer, LoadMonitor, SampledItems,
+        request::{RequestSource, RequestTarget},
+    },
     responses::{
         ResponseStream, StreamSender, end_with_error, end_with_shutdown_error, fit_nodes,
         fit_processes, spawn_stream,

@@ -107,6 +107,15 @@ const _: () = assert!(SPLIT_MEMORY_ALARM_PERCENT < MEMORY_FULL_PERCENT);
 /// Number of seconds for which a node remembers its rates and latencies.
 pub const ACTIVITY_SECONDS: usize = 120;
 
+// The load
+
+/// A report has at most this many keys, users, clients and slow calls.
+pub(crate) const LOAD_ROWS_MAX: usize = 10;
+/// A call is slow from this duration on. It is the default of Redis.
+pub const SLOW_CALL_TIME: Duration = Duration::from_millis(10);
+/// Maximum number of slow calls that a node keeps.
+pub const SLOW_CALLS_MAX: usize = 128;
+
 // Connections between nodes
 
 /// Timeout for connecting to another node and opening the stream.

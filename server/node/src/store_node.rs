@@ -25,6 +25,7 @@ use crate::{
     },
     health::NodeHealth,
     history::ClusterHistory,
+    load::LoadMonitor,
     values::NodeValues,
 };
 
@@ -40,6 +41,7 @@ pub struct StoreNode {
     pub budget: Arc<ClientBudget>,
     pub health: Arc<NodeHealth>,
     pub history: Arc<ClusterHistory>,
+    pub load: Arc<LoadMonitor>,
     pub client_news: Arc<ClientNews>,
     pub(crate) shard_map: Arc<ShardMap>,
     /// Ends the tasks and calls of all parts.
@@ -69,6 +71,7 @@ impl StoreNode {
         let values =
             NodeValues::new(&replicas, &peers, &leaders, &holder, &watches, &memory, &client_news);
         let health = NodeHealth::new(&replicas, &peers, &leaders, &holder);
+        let load = LoadMonitor::new(&replicas, &peers);
 
         shutdown.spawn_until_triggered(health.clone().judge_service());
         shutdown.spawn_until_triggered(budget.clone().enforce());
@@ -80,6 +83,7 @@ impl StoreNode {
         let watched = peers.clone();
         shutdown.spawn_until_triggered(async move { watched.watch_reachability().await });
         shutdown.spawn_until_triggered(values.traffic.clone().record(replicas.clone()));
+        shutdown.spawn_until_triggered(load.clone().end_slices());
 
         Arc::new(Self {
             forwarder: Forwarder::new(&replicas, &peers, &leaders, &holder),
@@ -89,6 +93,7 @@ impl StoreNode {
                 replicas.node_id(),
                 replicas.raft().options().clock.clone(),
             ),
+            load,
             client_news,
             memory,
             budget,

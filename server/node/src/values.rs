@@ -168,6 +168,11 @@ impl NodeValues {
         self.memory.watch().usage()
     }
 
+    /// The most memory that the values on this node have taken. They take `used_bytes` now.
+    pub fn update_memory_peak(&self, used_bytes: u64) -> u64 {
+        self.memory.watch().update_value_peak(used_bytes)
+    }
+
     /// Whether each shard has the memory for the growth of its keys, as far as this node knows.
     pub fn has_memory_for<'a>(&self, growth: impl Iterator<Item = (&'a ValueKey, i64)>) -> bool {
         self.memory.has_room_for(growth)

@@ -1,5 +1,7 @@
 //! The table of commands, and the checks that all of them pass. `commands/docs.txt` has their syntax.
 
+mod clients;
+mod diagnosis;
 mod docs;
 mod expiries;
 mod fields;
@@ -14,7 +16,10 @@ mod strings;
 mod subscriptions;
 mod transactions;
 
-use std::sync::{Arc, LazyLock};
+use std::{
+    ops::Range,
+    sync::{Arc, LazyLock},
+};
 
 use CommandHandler::{Connection, Database, Keyless, Listening, Queued, Read, Transaction, Write};
 use KeyArguments::{All, First, Joint, JointPairs, Listed, NoKey, Pairs, Two};
@@ -41,6 +46,7 @@ use crate::{
     results::{RespResult, WHOLE_DATABASE},
     server::{
         channels::NameKind::{Channel, Pattern, ShardChannel},
+        clients::FullCommandId,
         stats::CommandId,
     },
     session::{CommandAction, RespSession, SessionHandler},
@@ -59,7 +65,7 @@ enum CommandHandler {
     Read(DataHandler),
     /// The same, but it may change values.
     Write(DataHandler),
-    /// It uses no key, and has a second form for scripts.
+    /// It is no step of its own, and has a second form for scripts.
     Keyless(SessionHandler, DataHandler),
     /// It uses a whole database, so it divides a transaction.
     Database(SessionHandler),
@@ -197,24 +203,33 @@ const COMMANDS: &[RespCommand] = &[
     ("hello", -1, NoKey, Connection(RespSession::hello)),
     ("auth", -2, NoKey, Connection(RespSession::auth)),
     ("select", 2, NoKey, Connection(|s, a| s.select(&a[0]))),
-    ("client", -2, NoKey, Connection(RespSession::client)),
+    ("client", -2, NoKey, Connection(clients::manage)),
     ("info", -1, NoKey, Queued(|s, a| info::describe_server(&mut s.plan, a))),
     ("time", 1, NoKey, Keyless(|s, _| info::tell_time(&mut s.plan), |k, _| Ok(info::format_time(k.source.read_time_us())))),
     ("role", 1, NoKey, Queued(|s, _| info::tell_role(&mut s.plan))),
     ("wait", 3, NoKey, Queued(|s, a| info::count_copies(&mut s.plan, a))),
     ("config", -2, NoKey, Queued(|s, a| info::configure(&mut s.plan, a))),
     ("command", -1, NoKey, Queued(|s, a| describe_commands(&mut s.plan, a))),
+    ("slowlog", -2, NoKey, Queued(diagnosis::answer_slowlog)),
+    ("memory", -2, NoKey, Keyless(|s, a| diagnosis::measure_key(&mut s.plan, a), diagnosis::measure_key_from_script)),
     ("reset", 1, NoKey, Transaction(|s, _| s.reset())),
     ("quit", -1, NoKey, Transaction(|s, _| s.quit())),
 ];
 
+const _: () = assert!(COMMANDS.len() <= 256, "a `FullCommandId` has one byte for the command");
+
 /// Each command that has subcommands, with those that are offered.
-const SUBCOMMANDS: [(&str, &[&str]); 5] = [
-    ("client", &["id", "info", "list", "getname", "setname", "setinfo", "no-evict", "no-touch"]),
+const SUBCOMMANDS: [(&str, &[&str]); 7] = [
+    (
+        "client",
+        &["id", "info", "list", "kill", "getname", "setname", "setinfo", "no-evict", "no-touch"],
+    ),
     ("command", &["count", "docs", "info", "list"]),
     ("config", &["get", "set"]),
+    ("memory", &["usage"]),
     ("pubsub", &["channels", "numpat", "numsub", "shardchannels", "shardnumsub"]),
     ("script", &["exists", "flush", "load"]),
+    ("slowlog", &["get", "len", "reset"]),
 ];
 
 /// True if the Redis port has a command. `name` is as in `INFO commandstats`, such as `config|get`.
@@ -223,7 +238,70 @@ pub fn offers_command(name: &str) -> bool {
     let Some((command, subcommand)) = name.split_once('|') else {
         return find(name.as_bytes()).is_some();
     };
-    SUBCOMMANDS.iter().any(|(name, offered)| *name == command && offered.contains(&subcommand))
+    list_subcommands(command).contains(&subcommand)
+}
+
+fn list_subcommands(command: &str) -> &'static [&'static str] {
+    SUBCOMMANDS.iter().find(|(name, _)| *name == command).map_or(&[], |(_, offered)| offered)
+}
+
+pub(crate) fn name_of(id: CommandId) -> &'static str {
+    COMMANDS[id].0
+}
+
+fn find_full_id(id: CommandId, words: &[Bytes]) -> FullCommandId {
+    let subcommand = match (&COMMANDS[id], words) {
+        ((name, _, NoKey, _), [_, word, ..]) => {
+            list_subcommands(name).iter().position(|it| word.eq_ignore_ascii_case(it.as_bytes()))
+        }
+        _ => None,
+    };
+    [id as u8, subcommand.map_or(0, |index| index as u8 + 1)]
+}
+
+/// Such as `get` or `client|list`.
+fn name_in_full([id, subcommand]: FullCommandId) -> String {
+    let name = name_of(id.into());
+    match usize::from(subcommand).checked_sub(1) {
+        Some(index) => format!("{name}|{}", list_subcommands(name)[index]),
+        None => name.to_owned(),
+    }
+}
+
+/// Which words of a command are keys.
+#[derive(Default)]
+pub(crate) struct KeyPositions {
+    range: Range<usize>,
+    /// True if each key is followed by its value.
+    has_pairs: bool,
+}
+
+impl KeyPositions {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.range.is_empty()
+    }
+
+    pub(crate) fn contains(&self, position: usize) -> bool {
+        self.range.contains(&position) && (!self.has_pairs || position % 2 == 1)
+    }
+}
+
+/// An unknown command has no keys, and neither has one with a wrong number of words.
+pub(crate) fn locate_keys(words: &[Bytes]) -> KeyPositions {
+    let command = words.first().and_then(|name| find(name));
+    let Some(&(name, _, keys, _)) = command.filter(|it| has_right_count(it, words)) else {
+        return KeyPositions::default();
+    };
+    let range = match keys {
+        NoKey if matches!(name, "eval" | "evalsha") => {
+            let count = parse_number(&words[2]).ok().and_then(|it| usize::try_from(it).ok());
+            3..3 + count.filter(|count| *count <= words.len() - 3).unwrap_or(0)
+        }
+        NoKey => 0..0,
+        First => 1..2,
+        Two | All | Listed | Joint | Pairs | JointPairs => 1..words.len(),
+    };
+    KeyPositions { range, has_pairs: keys.words_per_key() == 2 }
 }
 
 pub(crate) fn list_names() -> impl Iterator<Item = &'static str> {
@@ -360,6 +438,7 @@ fn check(session: &mut RespSession, words: &[Bytes]) -> RespResult<CommandId> {
         )));
     }
     session.server().stats.count_call(id);
+    session.client.activity.note_command(find_full_id(id, words));
     Ok(id)
 }
 

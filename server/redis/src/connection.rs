@@ -21,7 +21,7 @@ use std::{
     time::Duration,
 };
 
-use bytes::{BufMut, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use switchboard_engine::{ValueKey, ValueKind, planted::PlantedBug};
 use switchboard_node::LocalReader;
 use switchboard_process::{
@@ -45,6 +45,7 @@ use crate::{
         RESP_BUFFER_BYTES, RESP_LOGIN_BYTES_MAX, RESP_LOGIN_TIMEOUT, RESP_ORPHAN_TIME_MAX,
         RESP_QUEUE_ENTRIES_KEPT, RESP_STALL_TIMEOUT,
     },
+    load,
     parser::{ParsedCommand, RespParser},
     pipeline::CommandPipeline,
     plan::PlannedWork,
@@ -340,6 +341,9 @@ impl RespConnection {
             let Poll::Ready(Some(reply)) = self.pipeline.poll_reply(context) else { return false };
             let origin = self.origins.pop_front().unwrap_or_default();
             self.session.server().stats.count_reply(&origin, &reply);
+            if let Some(work) = self.pipeline.take_slow_work() {
+                load::record_slow_call(&self.session, &origin, &work);
+            }
             self.output.buffer().extend_from_slice(&reply);
         }
         true
@@ -461,6 +465,7 @@ impl RespConnection {
             self.has_unparsed = !self.input.is_empty();
         }
         let session = &mut self.session;
+        session.client.activity.set_subscriber(session.subscriber.is_some());
         session.server().totals.commands.add(commands);
         session.server().totals.input_bytes.add(read);
         if session.is_logged_in() {
@@ -492,8 +497,9 @@ impl RespConnection {
                         self.parser.command_name().and_then(commands::find_id);
                     commands::plan(session, &mut []);
                 }
-                Ok(Some(command)) => {
-                    let key = if is_next { find_plain_get(session, &command) } else { None };
+                Ok(Some(ParsedCommand::Words(words))) => {
+                    load::sample_command(session, words);
+                    let key = if is_next { find_plain_get(session, words) } else { None };
                     let is_answered = key.is_some_and(|key| {
                         let reader =
                             reader.get_or_insert_with(|| LocalReader::new(&server.store.values));
@@ -540,8 +546,8 @@ impl RespConnection {
 }
 
 /// The key of a `GET` that the client may run now.
-fn find_plain_get(session: &RespSession, command: &ParsedCommand<'_>) -> Option<ValueKey> {
-    let ParsedCommand::Words([name, key]) = command else { return None };
+fn find_plain_get(session: &RespSession, words: &[Bytes]) -> Option<ValueKey> {
+    let [name, key] = words else { return None };
     let may_run =
         session.is_logged_in() && session.transaction.is_none() && session.subscriber.is_none();
     if may_run && name.eq_ignore_ascii_case(b"get") { session.plan.key(key).ok() } else { None }
@@ -563,6 +569,7 @@ fn answer_get(
         None => totals.misses.add(1),
     }
     session.server().stats.count_call(commands::GET);
+    session.client.activity.note_command([commands::GET as u8, 0]);
     ReplyWriter::new(output, session.plan.is_resp3).put_bulk(value.as_deref());
     true
 }

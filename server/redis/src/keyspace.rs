@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use switchboard_engine::{
     Expiry, SortedSet, ValueKey, ValueKind, ValueOperation, ValueReply, WriteValue,
+    limits::{SMALL_VALUE_BYTES_MAX, SORTED_SET_OVERHEAD_BYTES, VALUE_RECORD_BYTES},
 };
 use switchboard_node::{DataSelection, ValueView, data_len};
 
@@ -28,6 +29,18 @@ pub(crate) const NAMESPACES: [&str; RESP_DATABASES as usize] =
 
 pub(crate) fn name_key(database: u8, key: &[u8]) -> RespResult<ValueKey> {
     Ok(ValueKey::new(&[], NAMESPACES[usize::from(database)].as_bytes(), key)?)
+}
+
+/// What a value of `len` bytes counts against the memory limit of one replica.
+pub(crate) fn measure_value(key: &ValueKey, kind: ValueKind, len: usize) -> i64 {
+    let data_bytes = match kind {
+        // A large string stays on the disk.
+        ValueKind::String if len > SMALL_VALUE_BYTES_MAX => 0,
+        // Members are kept by name and by score.
+        ValueKind::SortedSet => 2 * len + SORTED_SET_OVERHEAD_BYTES,
+        _ => len,
+    };
+    (VALUE_RECORD_BYTES + key.key().len() + data_bytes) as i64
 }
 
 /// The executor's view of a shard, or what stands in for it in `fallback`.

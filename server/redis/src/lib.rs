@@ -7,7 +7,7 @@
 //! ```
 //! A command is a function in `commands/`, and a row in the table of `commands.rs`.
 //! `session` is the state of one connection, and `server` what all of them share. `dump` has the
-//! payloads of `DUMP` and `RESTORE`.
+//! payloads of `DUMP` and `RESTORE`. `load` passes samples and slow commands to the node.
 
 #![forbid(unsafe_code)]
 
@@ -20,6 +20,7 @@ pub mod key_events;
 mod keyspace;
 pub mod limits;
 mod listener;
+mod load;
 mod lua;
 mod notices;
 mod parser;

@@ -8,6 +8,7 @@
 mod queue;
 mod reply_account;
 mod requests;
+mod slow_work;
 
 use std::{
     collections::BTreeMap,
@@ -24,12 +25,14 @@ use switchboard_engine::parse_integer;
 use switchboard_node::{ValueCallError, limits::HOLD_PAUSE_MAX};
 use switchboard_process::budget::{Charge, ClientAccount};
 use switchboard_raft::executor::StepStop;
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep};
 
+pub(crate) use self::slow_work::SlowWork;
 use self::{
     queue::{CommandQueue, EntrySize, QueueEntry},
     reply_account::ReplyAccount,
     requests::SentRequests,
+    slow_work::SlowWorkSlot,
 };
 use crate::{
     RespReply,
@@ -70,6 +73,9 @@ pub(crate) struct CommandPipeline {
     requests: SentRequests,
     phase: PipelinePhase,
     last_pause: Duration,
+    /// Set while the first entry runs on this node, as a task or in the fallback.
+    local_work_began_at: Option<Instant>,
+    slow_work: SlowWorkSlot,
 }
 
 impl CommandPipeline {
@@ -87,6 +93,8 @@ impl CommandPipeline {
             requests: SentRequests::new(account.map(ReplyAccount::new)),
             phase: PipelinePhase::Sending,
             last_pause: Duration::ZERO,
+            local_work_began_at: None,
+            slow_work: SlowWorkSlot::default(),
         }
     }
 
@@ -184,10 +192,27 @@ impl CommandPipeline {
                     continue;
                 }
                 QueueEntry::StepReply(reply) | QueueEntry::Reply(reply) => std::mem::take(reply),
-                QueueEntry::Task(task) => ready!(task.poll_unpin(context)),
+                QueueEntry::Task(task) => {
+                    self.local_work_began_at.get_or_insert_with(Instant::now);
+                    let reply = ready!(task.poll_unpin(context));
+                    self.end_local_work();
+                    reply
+                }
             };
             self.queue.pop_front();
             return Poll::Ready(Some(reply));
+        }
+    }
+
+    /// Set if the reply that [`Self::poll_reply`] has just returned was slow.
+    pub(crate) fn take_slow_work(&mut self) -> Option<SlowWork> {
+        self.slow_work.take_if_answered(&self.queue)
+    }
+
+    fn end_local_work(&mut self) {
+        if let Some(began_at) = self.local_work_began_at.take() {
+            let position = self.queue.first_position();
+            self.slow_work.note(&self.server, &mut self.queue, position, began_at);
         }
     }
 
@@ -218,6 +243,7 @@ impl CommandPipeline {
             PipelinePhase::Fallback(run) => {
                 let (answer, room) = ready!(run.poll_unpin(context));
                 self.phase = PipelinePhase::Sending;
+                self.end_local_work();
                 match answer {
                     FallbackAnswer::Replies(replies) => self.finish_fallback(replies, room),
                     FallbackAnswer::LacksRoom(bytes) => self.set_lacking_bytes(0, bytes),
@@ -290,7 +316,8 @@ impl CommandPipeline {
     }
 
     fn poll_answer(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        match ready!(self.requests.poll_answer(&mut self.queue, &self.server, context)) {
+        let Self { requests, queue, server, slow_work, .. } = self;
+        match ready!(requests.poll_answer(queue, server, slow_work, context)) {
             None => self.last_pause = Duration::ZERO,
             Some(stop) => {
                 let is_failure = matches!(stop, StepStop::Unavailable | StepStop::OutcomeUnknown)
@@ -321,6 +348,7 @@ impl CommandPipeline {
             let run = (self.run_fallback)(self.server.clone(), self.order, steps, room.may_wait());
             let run = async move { (room.lend_to(run).await, room) };
             self.phase = PipelinePhase::Fallback(run.boxed());
+            self.local_work_began_at = Some(Instant::now());
         }
     }
 }

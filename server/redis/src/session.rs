@@ -42,6 +42,14 @@ pub(crate) struct RespSession {
     has_password: bool,
 }
 
+/// What a client may read beyond the databases. A password gives neither right.
+#[derive(Clone, Copy)]
+pub(crate) struct ReadRights {
+    /// The values of users, and those in other namespaces.
+    pub(crate) has_all_values: bool,
+    pub(crate) has_users: bool,
+}
+
 pub(crate) type SessionHandler = fn(&mut RespSession, &[Bytes]) -> RespResult<()>;
 
 /// What a command does that has passed its checks.
@@ -160,12 +168,19 @@ impl RespSession {
     /// Names the client in an event.
     pub(crate) fn describe_client(&self) -> String {
         let address = self.client.address.ip();
-        match &self.api_key {
-            Some(key) => {
-                format!("{} at {address}", api_key_name(&self.server().store.replicas, key))
-            }
-            None => format!("Redis client at {address}"),
-        }
+        let name = self.api_key_name().unwrap_or_else(|| "Redis client".to_owned());
+        format!("{name} at {address}")
+    }
+
+    pub(crate) fn api_key_name(&self) -> Option<String> {
+        self.api_key.as_ref().map(|key| api_key_name(&self.server().store.replicas, key))
+    }
+
+    /// A port needs no login only where the gRPC port needs none either.
+    pub(crate) fn read_rights(&self) -> ReadRights {
+        let has =
+            |scope| !self.server().needs_key || self.api_key.is_some_and(|it| it.allows(scope));
+        ReadRights { has_all_values: has(Scope::Values), has_users: has(Scope::ReadUsers) }
     }
 
     pub(crate) fn no_login() -> RespError {
@@ -284,14 +299,6 @@ impl RespSession {
         self.client.set_name(b"")?;
         self.plan.is_resp3 = false;
         self.plan.reply(&RespReply::status("RESET"))
-    }
-
-    pub(crate) fn client(&mut self, arguments: &[Bytes]) -> RespResult<()> {
-        if matches!(arguments, [list] if list.eq_ignore_ascii_case(b"list")) {
-            let clients = self.server().clients.clone();
-            return self.plan.reply_later(move || clients.describe(0..=i64::MAX));
-        }
-        self.plan.reply(&self.client.answer(&arguments[0], &arguments[1..])?)
     }
 
     /// The error with which Redis tells load balancers and clients that it cannot serve yet.

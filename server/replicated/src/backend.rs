@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use switchboard_engine::{
     AsyncValueWatch, BackendFuture, Command, Value, ValueBackend, ValueError, ValueKey, ValueReply,
 };
-use switchboard_node::StoreNode;
+use switchboard_node::{CallTimer, RequestTarget, StoreNode};
 
 use crate::{ClusterError, supervisor::RunningNode};
 
@@ -56,13 +56,23 @@ fn refuse(cause: ClusterError) -> ValueError {
     ValueError::Cluster(Box::new(cause))
 }
 
+fn begin_read<'a>(node: &'a StoreNode, key: &ValueKey) -> CallTimer<'a> {
+    node.load.begin_call("Get", None, std::slice::from_ref(key), |key| RequestTarget::value(key))
+}
+
 impl ValueBackend for NodeBackend {
     fn get_now(&self, key: &ValueKey) -> Option<Option<Value>> {
-        self.running.node.upgrade()?.values.read_now(key, self.age_max)
+        let node = self.running.node.upgrade()?;
+        let found = node.values.read_now(key, self.age_max)?;
+        node.load.sample(None, std::slice::from_ref(key), |key| RequestTarget::value(key));
+        Some(found)
     }
 
     fn get(&self, key: ValueKey) -> BackendFuture<'_, Option<Value>> {
-        self.read(move |node| async move { node.values.read(&key, self.age_max).await })
+        self.read(move |node| async move {
+            let _timer = begin_read(&node, &key);
+            node.values.read(&key, self.age_max).await
+        })
     }
 
     fn get_with_ttl(&self, key: ValueKey) -> BackendFuture<'_, Option<(Value, Duration)>> {
@@ -81,12 +91,20 @@ impl ValueBackend for NodeBackend {
     }
 
     fn get_for_update(&self, key: ValueKey, conflicts: u32) -> BackendFuture<'_, Option<Value>> {
-        self.read(move |node| async move { node.values.read_for_update(&key, conflicts).await })
+        self.read(move |node| async move {
+            let _timer = begin_read(&node, &key);
+            node.values.read_for_update(&key, conflicts).await
+        })
     }
 
     fn write(&self, command: Command) -> BackendFuture<'_, ValueReply> {
         let cut_off = |cause: ClusterError| ValueError::unknown_outcome(cause.to_string());
-        self.call(cut_off, move |node| async move { node.values.commit(command).await })
+        self.call(cut_off, move |node| async move {
+            let writes = command.value_writes();
+            let _timer =
+                node.load.begin_call("Write", None, writes, |it| RequestTarget::value(&it.key));
+            node.values.commit(command).await
+        })
     }
 
     fn scan(

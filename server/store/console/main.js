@@ -5,6 +5,7 @@ import { showAttention, showLostContact } from "./attention.js";
 import { showCharts } from "./charts.js";
 import { find, update } from "./dom.js";
 import { setUpKeys } from "./keys.js";
+import { refreshLoad } from "./load.js";
 import { isLoginShown, setUpLogin, showLogin, showLoginButtons } from "./login.js";
 import { showMoves } from "./moves.js";
 import { showNodes } from "./nodes.js";
@@ -25,6 +26,7 @@ function show() {
   showCharts(overview);
   showNodes(overview);
   showMoves(overview);
+  refreshLoad(overview);
   showEvents(overview);
   showShards(overview);
   const { has_messenger } = overview.store;

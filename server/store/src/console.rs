@@ -34,7 +34,8 @@ console_files! {
     "image/svg+xml": "icon.svg",
     "text/css; charset=utf-8": "base.css" "cluster.css" "panels.css",
     "text/javascript; charset=utf-8": "access.js" "actions.js" "api.js" "attention.js" "charts.js"
-        "dom.js" "format.js" "keys.js" "login.js" "main.js" "moves.js" "nodes.js" "tables.js" "users.js",
+        "dom.js" "format.js" "keys.js" "load.js" "login.js" "main.js" "moves.js" "nodes.js"
+        "tables.js" "users.js",
 }
 
 pub(crate) fn router(statuses: Arc<NodeStatuses>) -> Router {

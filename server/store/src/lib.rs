@@ -16,11 +16,14 @@ pub mod config;
 mod console;
 mod formation;
 pub mod limits;
+mod load_json;
 mod node_metrics;
 mod operator_routes;
 mod start;
 
 pub use config::{DefaultPolicy, LimitsConfig, RespOrder, StoreConfig};
+#[doc(hidden)]
+pub use load_json::{VisibleSecrets, load_json};
 pub use start::{Environment, start, start_with};
 pub use switchboard_admin::{
     ApiKeyFileError, ClusterRestore, PERMISSIONS as ADMIN_PERMISSIONS, StoreFailure, StoreServer,

@@ -18,7 +18,7 @@ use switchboard_http::{ApiCaller, BoundRoute, Route};
 use switchboard_node::{EventKind, Scope};
 use tonic::Status;
 
-static ROUTES: [Route<Admin>; 8] = [
+static ROUTES: [Route<Admin>; 9] = [
     Route {
         method: Method::GET,
         path: "/v1/cluster",
@@ -30,6 +30,12 @@ static ROUTES: [Route<Admin>; 8] = [
         path: "/v1/cluster/overview",
         scope: Scope::ReadCluster,
         answer: |admin, request| overview::describe(admin, request).boxed(),
+    },
+    Route {
+        method: Method::GET,
+        path: "/v1/cluster/load",
+        scope: Scope::ReadCluster,
+        answer: |admin, request| overview::describe_load(admin, request).boxed(),
     },
     Route {
         method: Method::GET,

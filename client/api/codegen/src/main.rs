@@ -14,7 +14,7 @@ use std::{
 use prost::Message as _;
 use protox::prost_reflect::DescriptorPool;
 
-const PROTO_FILES: [&str; 20] = [
+const PROTO_FILES: [&str; 21] = [
     "switchboard/v1/session.proto",
     "switchboard/v1/gateway.proto",
     "switchboard/v1/mailbox.proto",
@@ -34,6 +34,7 @@ const PROTO_FILES: [&str; 20] = [
     "switchboard/v1/split.proto",
     "switchboard/v1/cell.proto",
     "switchboard/v1/history.proto",
+    "switchboard/v1/load.proto",
     "switchboard/device/v1/device.proto",
 ];
 

@@ -8758,6 +8758,421 @@ pub mod key_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetLoadRequest {}
+/// Each key or user that a call names is one request. A call that names neither is one request too.
+/// Requests are counted by the node that the client has called, and estimated from a sample.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LoadReport {
+    /// The requests of the last minute. All other counts cover that minute too.
+    #[prost(uint64, tag = "1")]
+    pub requests: u64,
+    /// The shards that have had requests, by ascending number.
+    #[prost(message, repeated, tag = "2")]
+    pub shards: ::prost::alloc::vec::Vec<ShardLoad>,
+    /// These three lists begin with the busiest.
+    #[prost(message, repeated, tag = "3")]
+    pub keys: ::prost::alloc::vec::Vec<BusyTarget>,
+    #[prost(message, repeated, tag = "4")]
+    pub users: ::prost::alloc::vec::Vec<BusyTarget>,
+    #[prost(message, repeated, tag = "5")]
+    pub clients: ::prost::alloc::vec::Vec<BusyClient>,
+    /// The slowest calls of the last minute, the slowest first.
+    #[prost(message, repeated, tag = "6")]
+    pub slow_calls: ::prost::alloc::vec::Vec<SlowCall>,
+    /// The nodes that have not answered. The requests of their clients are missing.
+    #[prost(uint64, repeated, tag = "7")]
+    pub silent_node_ids: ::prost::alloc::vec::Vec<u64>,
+    /// The same for the nodes of release 0.7.0, which do not record their load.
+    #[prost(uint64, repeated, tag = "8")]
+    pub old_node_ids: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct ShardLoad {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    /// The mean of the last 10 to 15 seconds.
+    #[prost(double, tag = "2")]
+    pub requests_per_second: f64,
+    #[prost(uint64, tag = "3")]
+    pub requests: u64,
+    /// The requests for the shard's busiest key, hash tag or user. No split can spread them.
+    #[prost(uint64, tag = "4")]
+    pub indivisible_requests: u64,
+}
+/// What a request is about: a value, a user, or neither.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LoadTarget {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub user: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub namespace: ::prost::bytes::Bytes,
+    /// The first 128 bytes of a value's key.
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub key: ::core::option::Option<::prost::bytes::Bytes>,
+    /// The length of the whole key.
+    #[prost(uint32, tag = "4")]
+    pub key_bytes: u32,
+    /// Tells long keys with the same beginning apart.
+    #[prost(uint32, tag = "5")]
+    pub key_hash: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BusyTarget {
+    #[prost(message, optional, tag = "1")]
+    pub target: ::core::option::Option<LoadTarget>,
+    #[prost(uint32, tag = "2")]
+    pub shard: u32,
+    #[prost(uint64, tag = "3")]
+    pub requests: u64,
+}
+/// The connections that have the same interface, host and name.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LoadClient {
+    /// `redis`, `grpc` or `http`. `local` for a caller in the node's own process.
+    #[prost(string, tag = "1")]
+    pub interface: ::prost::alloc::string::String,
+    /// An IP address. Empty for a caller in the node's own process.
+    #[prost(string, tag = "2")]
+    pub host: ::prost::alloc::string::String,
+    /// From `CLIENT SETNAME`, the API key or the certificate. May be empty.
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BusyClient {
+    #[prost(message, optional, tag = "1")]
+    pub client: ::core::option::Option<LoadClient>,
+    #[prost(uint64, tag = "2")]
+    pub requests: u64,
+    /// Missing if no connection stands out.
+    #[prost(message, optional, tag = "3")]
+    pub busiest_connection: ::core::option::Option<BusyConnection>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BusyConnection {
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// The client's end, as `CLIENT KILL` takes it.
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub requests: u64,
+}
+/// A call that has taken at least 10 ms, with its waits for other calls and for the commit.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SlowCall {
+    /// The node that the client has called.
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// Rises with each slow call of that node, until it restarts.
+    #[prost(uint64, tag = "2")]
+    pub id: u64,
+    /// When the call ended, in Unix milliseconds.
+    #[prost(uint64, tag = "3")]
+    pub at_ms: u64,
+    #[prost(uint64, tag = "4")]
+    pub duration_us: u64,
+    /// A command of Redis, a method of gRPC, or a route of HTTP.
+    #[prost(string, tag = "5")]
+    pub command: ::prost::alloc::string::String,
+    /// The first key or user. No other argument is kept.
+    #[prost(message, optional, tag = "6")]
+    pub target: ::core::option::Option<LoadTarget>,
+    #[prost(message, optional, tag = "7")]
+    pub client: ::core::option::Option<LoadClient>,
+    /// The client's end of its connection. Empty for a caller in the node's own process.
+    #[prost(string, tag = "8")]
+    pub address: ::prost::alloc::string::String,
+}
+/// Generated client implementations.
+#[cfg(feature = "grpc")]
+pub mod load_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// What keeps a cluster busy.
+    #[derive(Debug, Clone)]
+    pub struct LoadServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl LoadServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> LoadServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> LoadServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            LoadServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Asks all nodes of the cell. The report has keys and users, so treat it as a secret.
+        pub async fn get(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetLoadRequest>,
+        ) -> std::result::Result<tonic::Response<super::LoadReport>, tonic::Status> {
+            use crate::rpc::client;
+            let path = "/switchboard.v1.LoadService/Get";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "grpc")]
+pub mod load_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with LoadServiceServer.
+    #[async_trait]
+    pub trait LoadService: std::marker::Send + std::marker::Sync + 'static {
+        /// Asks all nodes of the cell. The report has keys and users, so treat it as a secret.
+        async fn get(
+            &self,
+            request: tonic::Request<super::GetLoadRequest>,
+        ) -> std::result::Result<tonic::Response<super::LoadReport>, tonic::Status>;
+    }
+    /// What keeps a cluster busy.
+    #[derive(Debug)]
+    pub struct LoadServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> LoadServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for LoadServiceServer<T>
+    where
+        T: LoadService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/switchboard.v1.LoadService/Get" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetSvc<T: LoadService>(pub Arc<T>);
+                    impl<
+                        T: LoadService,
+                    > tonic::server::UnaryService<super::GetLoadRequest> for GetSvc<T> {
+                        type Response = super::LoadReport;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetLoadRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as LoadService>::get(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for LoadServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "switchboard.v1.LoadService";
+    impl<T> tonic::server::NamedService for LoadServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 /// The part of a message to which its sender commits, and which a report discloses.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportableContent {
@@ -11800,7 +12215,7 @@ pub struct ForwardedCall {
     pub waited_ms: u32,
     #[prost(
         oneof = "forwarded_call::Call",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40, 41, 42, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 103, 104"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40, 41, 42, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 103, 104, 110"
     )]
     pub call: ::core::option::Option<forwarded_call::Call>,
 }
@@ -11926,6 +12341,8 @@ pub mod forwarded_call {
         CancelClaim(super::CancelClaimRequest),
         #[prost(message, tag = "104")]
         ChangeCells(super::ChangeCellsRequest),
+        #[prost(message, tag = "110")]
+        Load(super::GetLoadRequest),
     }
 }
 /// Sent to the leader of a group.
@@ -12196,6 +12613,9 @@ pub struct RunStepsResponse {
     /// With UNFIT: the size of the next reply, if that has only exceeded `reply_bytes_max`.
     #[prost(uint32, tag = "5")]
     pub lacking_reply_bytes: u32,
+    /// The index of the step that has run longest, among scripts and steps on a thread of their own.
+    #[prost(uint32, tag = "11")]
+    pub longest_step: u32,
 }
 /// Nested message and enum types in `RunStepsResponse`.
 pub mod run_steps_response {
@@ -12552,7 +12972,7 @@ pub mod peer_answer {
 pub struct ForwardedAnswer {
     #[prost(
         oneof = "forwarded_answer::Answer",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40, 41, 42, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 103, 104"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40, 41, 42, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 103, 104, 110"
     )]
     pub answer: ::core::option::Option<forwarded_answer::Answer>,
 }
@@ -12677,6 +13097,8 @@ pub mod forwarded_answer {
         CancelClaim(super::CancelClaimResponse),
         #[prost(message, tag = "104")]
         ChangeCells(super::ChangeCellsResponse),
+        #[prost(message, tag = "110")]
+        Load(super::LoadReport),
     }
 }
 /// A gRPC status.
@@ -15903,6 +16325,9 @@ pub mod methods {
             Devices(Single v1::DevicesRequest) -> Single v1::DevicesResponse;
             Remove(Single v1::RemoveDeviceRequest) -> Single v1::RemoveDeviceResponse;
         }
+        LoadService {
+            Get(Single v1::GetLoadRequest) -> Single v1::LoadReport;
+        }
         ReportService {
             Submit(Single v1::SubmitReportRequest) -> Single v1::SubmitReportResponse;
             List(Single v1::ListReportsRequest) -> Single v1::ListReportsResponse;
@@ -16014,6 +16439,7 @@ pub mod methods {
         v1::GatewayEvent,
         v1::GetAccessRequest,
         v1::GetAccessResponse,
+        v1::GetLoadRequest,
         v1::GetValuesRequest,
         v1::GetValuesResponse,
         v1::IdentifyRequest,
@@ -16044,6 +16470,7 @@ pub mod methods {
         v1::ListResponse,
         v1::ListShardsRequest,
         v1::ListShardsResponse,
+        v1::LoadReport,
         v1::LocateRequest,
         v1::LocateResponse,
         v1::LocateStreamRequest,
@@ -16176,5 +16603,6 @@ pub mod methods {
         TellBatch(v1::TellBatchRequest) -> v1::TellBatchResponse;
         CancelClaim(v1::CancelClaimRequest) -> v1::CancelClaimResponse;
         ChangeCells(v1::ChangeCellsRequest) -> v1::ChangeCellsResponse;
+        Load(v1::GetLoadRequest) -> v1::LoadReport;
     }
 }

@@ -2,7 +2,9 @@
 
 use switchboard_api::v1::{
     self,
-    methods::{ApiKeyService, CellService, ClusterService, HistoryService, SplitService},
+    methods::{
+        ApiKeyService, CellService, ClusterService, HistoryService, LoadService, SplitService,
+    },
 };
 use switchboard_transport::new_request_number;
 
@@ -218,6 +220,12 @@ impl Client {
     pub async fn list_events(&self) -> Result<Vec<v1::ClusterEvent>, Error> {
         let request = v1::ListEventsRequest::default();
         Ok(self.core.call_any_node(HistoryService::ListEvents, AfterFailure, request).await?.events)
+    }
+
+    /// Returns what has kept the cluster busy in the last minute. The report has keys and users, so
+    /// treat it as a secret.
+    pub async fn read_load(&self) -> Result<v1::LoadReport, Error> {
+        self.core.call_any_node(LoadService::Get, AfterFailure, v1::GetLoadRequest {}).await
     }
 
     /// Creates a key for the HTTP API. The key can be read only in the response to this call.

@@ -2,7 +2,8 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use switchboard_node::Replicas;
+use switchboard_api::v1;
+use switchboard_node::{LoadMonitor, Replicas};
 use switchboard_service::event_loops;
 use tokio::time::{Instant, sleep};
 
@@ -10,7 +11,11 @@ use super::status::NodeStatuses;
 use crate::limits::{LOAD_SAMPLE_INTERVAL, LOAD_SAMPLES, LOOP_BUSY_SHARE};
 
 /// Raises and clears the alarm `split`. Does not return.
-pub(crate) async fn watch_shard_load(replicas: Arc<Replicas>, statuses: Arc<NodeStatuses>) {
+pub(crate) async fn watch_shard_load(
+    replicas: Arc<Replicas>,
+    load: Arc<LoadMonitor>,
+    statuses: Arc<NodeStatuses>,
+) {
     let mut samples: VecDeque<(Instant, Vec<Duration>)> = VecDeque::new();
     loop {
         let now = Instant::now();
@@ -23,7 +28,10 @@ pub(crate) async fn watch_shard_load(replicas: Arc<Replicas>, statuses: Arc<Node
             for (after, before) in times.iter().zip(before) {
                 busy_shares.push(after.saturating_sub(before).div_duration_f64(now - sampled_at));
             }
-            advice = advise_shard_count(&replicas, &busy_shares);
+            // The other nodes are asked only if their answers can change the advice.
+            if advise_shard_count(&replicas, &busy_shares, &[]).is_some() {
+                advice = advise_shard_count(&replicas, &busy_shares, &load.collect().await.shards);
+            }
         }
         statuses.set_split_advice(advice);
         samples.push_back((now, times));
@@ -32,13 +40,28 @@ pub(crate) async fn watch_shard_load(replicas: Arc<Replicas>, statuses: Arc<Node
 }
 
 /// The number of shards to split into. `None` if a split would not help, or is running.
-fn advise_shard_count(replicas: &Replicas, busy_shares: &[f64]) -> Option<u32> {
-    let groups = replicas.shard_replicas();
-    let led = groups.iter().filter(|group| group.is_leader()).map(|group| group.id() as usize);
+fn advise_shard_count(
+    replicas: &Replicas,
+    busy_shares: &[f64],
+    loads: &[v1::ShardLoad],
+) -> Option<u32> {
+    let mut groups = replicas.local_shards();
+    groups.retain(|(shard, group)| group.is_leader() && !has_hot_key(loads, *shard));
+    let led = groups.iter().map(|(_, group)| group.id() as usize);
     let nodes = replicas.raft().known_nodes().len();
     let shards = replicas.shard_count()?;
     let would_help = would_split_help(busy_shares, led, replicas.own_shards().len(), nodes);
     if would_help && replicas.active_split().is_none() { Some(2 * shards) } else { None }
+}
+
+/// Whether one key, hash tag or user has half of the requests of `shard`, or of the whole cluster.
+/// In the second case, its clients keep the loops busy, whichever shards those lead.
+fn has_hot_key(loads: &[v1::ShardLoad], shard: u32) -> bool {
+    let total: u64 = loads.iter().map(|load| load.requests).sum();
+    loads.iter().any(|load| {
+        let requests = if load.shard == shard { load.requests } else { total };
+        2 * load.indivisible_requests >= requests
+    })
 }
 
 /// Whether the loop of a group that this node leads is busy, while other loops have no shard to
@@ -57,6 +80,21 @@ fn would_split_help(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_hot_key_gets_no_advice_to_split() {
+        let load = |shard, requests, indivisible_requests| v1::ShardLoad {
+            shard,
+            requests,
+            indivisible_requests,
+            ..Default::default()
+        };
+        let hot_in_its_shard = [load(0, 100, 60), load(1, 100, 1)];
+        assert!(has_hot_key(&hot_in_its_shard, 0) && !has_hot_key(&hot_in_its_shard, 1));
+        assert!(has_hot_key(&[load(0, 1_000, 990), load(1, 100, 1)], 1));
+        assert!(!has_hot_key(&[load(0, 1_000, 300)], 0));
+        assert!(!has_hot_key(&[], 0), "nodes of 0.7.0 report no load");
+    }
 
     #[test]
     fn a_split_helps_if_a_leaders_loop_is_busy_and_another_loop_has_no_shard() {

@@ -4,12 +4,14 @@
 use std::time::Duration;
 
 use switchboard_api::v1::register_request::Kind;
-use switchboard_api::v1::{self, list_nodes_response};
+use switchboard_api::v1::{self, list_nodes_response, load_service_client::LoadServiceClient};
 use switchboard_output::CommandError;
 use switchboard_sdk::{Client, Error};
 use switchboard_store::view::{ClusterReports, ClusterView};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+
+use super::store_client::channel;
 
 /// Timeout for listing the nodes. The node that receives the request waits about 3 s for the other
 /// nodes.
@@ -19,6 +21,8 @@ pub(super) const NODES_TIMEOUT: Duration = Duration::from_secs(5);
 const META_TIMEOUT: Duration = Duration::from_secs(1);
 /// The same for a command that asks only once, and should miss no alarm.
 const SINGLE_META_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for asking one node for the load. That node waits 2 s for the others.
+const LOAD_TIMEOUT: Duration = Duration::from_millis(2_400);
 
 /// The response or error of each request for one sample.
 #[derive(Debug, Clone)]
@@ -28,6 +32,8 @@ pub(super) struct PollResult {
     pub(super) cluster: Result<ClusterState, String>,
     pub(super) gateways: Result<Vec<v1::GatewayInfo>, String>,
     pub(super) moves: Result<Vec<v1::MoveInfo>, String>,
+    /// `None` unless it was asked for, because it has secrets.
+    pub(super) load: Option<Result<v1::LoadReport, String>>,
 }
 
 /// What nodes report, and where replicas are placed.
@@ -94,7 +100,36 @@ async fn poll(client: &Client, first_poll: Instant, meta_timeout: Duration) -> P
     {
         cluster.split = split;
     }
-    PollResult { at: first_poll.elapsed(), cluster, gateways, moves }
+    PollResult { at: first_poll.elapsed(), cluster, gateways, moves, load: None }
+}
+
+pub(super) async fn poll_once_with_load(client: &Client) -> PollResult {
+    add_load(client, poll_once(client)).await
+}
+
+async fn add_load(client: &Client, poll: impl Future<Output = PollResult>) -> PollResult {
+    let (result, load) = tokio::join!(poll, with_timeout(NODES_TIMEOUT, read_load(client)));
+    PollResult { load: Some(load), ..result }
+}
+
+/// During an upgrade, only some nodes know the call. Any of them reports on all nodes.
+async fn read_load(client: &Client) -> Result<v1::LoadReport, Error> {
+    match client.read_load().await {
+        Err(Error::Rejected { reason, .. }) if reason == "UNIMPLEMENTED" => {}
+        answer => return answer,
+    }
+    let nodes = client.shard_map().await?.nodes;
+    for node in &nodes {
+        let ask = async {
+            let channel = channel(&node.address, client.credentials()).await.ok()?;
+            LoadServiceClient::new(channel).get(v1::GetLoadRequest {}).await.ok()
+        };
+        if let Ok(Some(report)) = timeout(LOAD_TIMEOUT, ask).await {
+            return Ok(report.into_inner());
+        }
+    }
+    let message = "no node that answers records its load: upgrade the nodes".to_owned();
+    Err(Error::Rejected { reason: "UNIMPLEMENTED".to_owned(), message })
 }
 
 /// Polls at an interval until the receiver is dropped.
@@ -108,7 +143,8 @@ pub(super) async fn poll_repeatedly(
     timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         timer.tick().await;
-        if results.send(poll(&client, first_poll, META_TIMEOUT).await).await.is_err() {
+        let result = add_load(&client, poll(&client, first_poll, META_TIMEOUT)).await;
+        if results.send(result).await.is_err() {
             return;
         }
     }

@@ -7,8 +7,10 @@
 //!                     view (on a terminal) or print_sample
 //! ```
 //!
-//! All figures come from the store; none is estimated.
+//! All figures come from the store.
 
+mod content;
+mod load;
 mod panes;
 mod rates;
 mod sample;
@@ -28,12 +30,12 @@ use switchboard_output::{CommandError, OutputFormat, format::format_bytes, row, 
 use switchboard_process::telemetry::printable_line;
 
 use super::store_client::StoreArgs;
-use crate::command::{cluster_poll::poll_once, store_figures::describe_store};
+use crate::command::{cluster_poll::poll_once_with_load, store_figures::describe_store};
 
 /// Shortest and longest time between two samples, in seconds. Each sample asks every node.
 const INTERVAL_SECONDS: (f64, f64) = (0.1, 3_600.0);
 
-/// Watch the keys, traffic, nodes, shards, gateways and moves of a cluster
+/// Watch the keys, traffic, nodes, shards, gateways, moves and load of a cluster
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard top
@@ -41,9 +43,11 @@ const INTERVAL_SECONDS: (f64, f64) = (0.1, 3_600.0);
   switchboard top --once
   switchboard top --once --output json
 
-Keys: n, s, g, m or Tab select a part, arrows and PgUp, PgDn scroll, space pauses, q or Esc quits.
-A node that does not answer is dimmed and keeps its last figures. If standard output is not a
-terminal, one sample is printed. A single sample has no rate of log entries.")]
+Keys: n, s, g, m, b, c or Tab select a part, arrows and PgUp, PgDn scroll, space pauses, q or Esc
+quits. A node that does not answer is dimmed and keeps its last figures. If standard output is not a
+terminal, one sample is printed. A single sample has no rate of log entries.
+
+The output has the busiest keys and users, and the key of a session is a secret.")]
 pub(crate) struct TopCommand {
     /// Time between samples, in seconds or with a unit; from 0.1 to 3600
     #[arg(long, value_name = "TIME", default_value_t = 1.0, value_parser = parse_interval)]
@@ -83,7 +87,7 @@ fn parse_interval(text: &str) -> Result<f64, String> {
 /// Polls the store once and prints the result.
 async fn print_sample(store: &StoreArgs, output: OutputFormat) -> Result<(), CommandError> {
     let client = store.connect_to_majority().await?;
-    let sample = ClusterSample::new(poll_once(&client).await);
+    let sample = ClusterSample::new(poll_once_with_load(&client).await);
     if let Some(error) = &sample.faults.store {
         return Err(CommandError::new(error.clone()));
     }

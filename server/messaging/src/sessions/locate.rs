@@ -22,8 +22,8 @@ use switchboard_api::{
 };
 use switchboard_engine::{MetaState, SessionRecord};
 use switchboard_node::{
-    AttemptVerdict, Destination, Forwarder, LeaderCall, PeerNodes, PendingOutcomes, Reach,
-    Replicas, StreamSender, end_with_error, valid,
+    AttemptVerdict, Destination, Forwarder, LeaderCall, LoadMonitor, PeerNodes, PendingOutcomes,
+    Reach, Replicas, RequestTarget, StreamSender, end_with_error, valid,
 };
 use switchboard_raft::{Consistency, NodeId};
 use switchboard_service::{
@@ -46,6 +46,7 @@ pub struct Locator {
     replicas: Arc<Replicas>,
     peers: Arc<PeerNodes>,
     forwarder: Arc<Forwarder>,
+    load: Arc<LoadMonitor>,
     shutdown: Shutdown,
 }
 
@@ -54,12 +55,14 @@ impl Locator {
         replicas: &Arc<Replicas>,
         peers: &Arc<PeerNodes>,
         forwarder: &Arc<Forwarder>,
+        load: &Arc<LoadMonitor>,
         shutdown: &Shutdown,
     ) -> Arc<Self> {
         Arc::new(Self {
             replicas: replicas.clone(),
             peers: peers.clone(),
             forwarder: forwarder.clone(),
+            load: load.clone(),
             shutdown: shutdown.clone(),
         })
     }
@@ -121,8 +124,10 @@ impl Locator {
         caller: &Caller,
         request: &BorrowedLocateRequest<'_>,
     ) -> Result<LocateReply, Status> {
+        let users = &request.users;
+        let _timer =
+            self.load.begin_call("Locate", Some(caller), users, |user| RequestTarget::user(user));
         let answer = async {
-            let users = &request.users;
             let mut reply = self.find(users, request.read, Reach::AllCells, caller.patience).await;
             self.replicas.read_meta(|meta| add_gateway_names(&mut reply, meta));
             Ok(reply)

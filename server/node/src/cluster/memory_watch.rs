@@ -56,6 +56,8 @@ pub(crate) struct MemoryAllowance {
 #[derive(Default)]
 struct KnownMemory {
     own: MemorySample,
+    /// The most memory that the values on this node have taken since its start.
+    value_bytes_peak: u64,
     /// An estimate of the memory of the largest replica on this node.
     largest_shard_bytes: u64,
     /// The memory of each node, as last heard. A node that is down has to fit its replicas later.
@@ -165,6 +167,13 @@ impl MemoryWatch {
         (own.resident_bytes, own.machine_bytes.unwrap_or(0))
     }
 
+    /// Returns the peak of the values' memory. `value_bytes` may be newer than the last sample.
+    pub(crate) fn update_value_peak(&self, value_bytes: u64) -> u64 {
+        let peak = &mut self.known.lock().value_bytes_peak;
+        *peak = value_bytes.max(*peak);
+        *peak
+    }
+
     /// The answer to the poll of another node.
     pub(crate) fn report(&self) -> v1::MemoryResponse {
         let describe = |group: &Arc<Group>| Replica {
@@ -238,6 +247,7 @@ impl MemoryWatch {
         };
         let mut known = self.known.lock();
         known.own = own;
+        known.value_bytes_peak = known.value_bytes_peak.max(value_bytes);
         known.largest_shard_bytes = largest_shard_bytes;
         // A release before 0.6.0 would take a memory of 0 for true.
         known.machines.extend(own.machine_bytes.map(|_| (own_machine.node_id, own_machine)));

@@ -1,6 +1,7 @@
 //! The rpcs that values pass through, and those between nodes. [`rpc_table`] explains the fields of a row.
 
 use switchboard_api::{v1, validate};
+use switchboard_service::grpc::Caller;
 
 use super::{
     checks::{
@@ -15,6 +16,7 @@ use crate::{
         holding::Destination::{ShardLeader, UserLeader},
         holding::Reach::{AllCells, ThisCell, ThisNode},
     },
+    load::{CallTimer, request::RequestTarget},
     rpc_table,
     store_node::StoreNode,
 };
@@ -37,7 +39,12 @@ rpc_table! {
         check: check_namespaces(&caller, request.keys.iter().map(Some)),
         check: check_batch(&request, request.keys.len()),
         check: check_names(&request.keys),
-        serve: values::get(&store.values, request, AllCells).await,
+        serve: {
+            let _timer = store.load.begin_call("Get", Some(&caller), &request.keys, |key| {
+                RequestTarget::value_ref(key)
+            });
+            values::get(&store.values, request, AllCells).await
+        },
         forward: GetValues,
         from_cell: values::get(&store.values, request, ThisCell).await,
         answer: values::get(&store.values, request, ThisNode).await,
@@ -46,7 +53,10 @@ rpc_table! {
         check: check_namespaces(&caller, request.writes.iter().map(|write| write.key.as_ref())),
         check: check_batch(&request, request.writes.len()),
         check: valid(request.writes.iter().try_for_each(validate::value_write)),
-        serve: values::write(&store.values, &store.history, &caller, request.writes).await,
+        serve: {
+            let _timer = begin_writes(&store, "Write", &caller, &request.writes);
+            values::write(&store.values, &store.history, &caller, request.writes).await
+        },
         forward: WriteValues,
         from_cell: values::answer_writes(&store.values, request, ThisCell).await,
         answer: values::answer_writes(&store.values, request, ThisNode).await,
@@ -54,7 +64,11 @@ rpc_table! {
     ValueService::Scan for [Gateway, Application, Operator] {
         check: check_namespaces(&caller, [request.prefix.as_ref()]),
         check: check_names(request.prefix.as_slice()),
-        serve: values::scan(&store.values, request).await,
+        serve: {
+            let user = request.prefix.as_ref().map_or(&[][..], |prefix| &prefix.user);
+            let _timer = store.load.begin_call_to("Scan", Some(&caller), UserLeader(user));
+            values::scan(&store.values, request).await
+        },
     }
     ValueService::Watch for [Node, Application, Operator] {
         check: check_watch(&caller, &request),
@@ -64,14 +78,22 @@ rpc_table! {
     ValueCollectionService::Apply for [Application, Operator] {
         check: check_namespaces(&caller, request.writes.iter().map(|write| write.key.as_ref())),
         check: valid(validate::value_batch(&request.writes)),
-        serve: values::apply(&store.values, request).await,
+        serve: {
+            let _timer = begin_writes(&store, "Apply", &caller, &request.writes);
+            values::apply(&store.values, request).await
+        },
     }
     ValueCollectionService::Count for [Application, Operator] {
         check: check_namespace(&caller, &request.namespace),
-        serve: values::count(&store.values, request).await,
+        serve: {
+            let _timer = store.load.begin_call_to("Count", Some(&caller), UserLeader(&request.user));
+            values::count(&store.values, request).await
+        },
     }
     ValueCollectionService::ListNamespaces for [Application, Operator] {
         serve: {
+            let user = UserLeader(&request.user);
+            let _timer = store.load.begin_call_to("ListNamespaces", Some(&caller), user);
             let is_visible = |namespace: &[u8]| may_use_namespace(&caller, namespace);
             values::list_namespaces(&store.values, request, is_visible).await
         },
@@ -112,6 +134,15 @@ rpc_table! {
         Memory => Ok(store.memory.report()),
         Leads => Ok(store.leaders.led_shards()),
     }
+}
+
+fn begin_writes<'a>(
+    store: &'a StoreNode,
+    method: &'static str,
+    caller: &'a Caller,
+    writes: &[v1::ValueWrite],
+) -> CallTimer<'a> {
+    store.load.begin_call(method, Some(caller), writes, |write| RequestTarget::write(write))
 }
 
 fn route_batches<'a>(store: &StoreNode, request: &'a v1::WriteBatchesRequest) -> &'a [u8] {

@@ -22,13 +22,16 @@
 /// Without `serve`, `to` and `split`, the called node answers. Requests with `split`, or with a
 /// shard as their destination, may also come from another cell.
 ///
+/// A request with `split`, or with a user as its destination, counts in the node's
+/// [`LoadMonitor`](crate::LoadMonitor). Any other row has to do that in `serve`.
+///
 /// With `as Undecoded` behind the rpc, `serve` gets and returns bytes.
 ///
 /// The section `[between nodes]` has the forwarded requests that are not rpcs.
 ///
 /// The macro defines `PERMISSIONS` and `rpcs` like [`switchboard_service::rpcs`], the method
-/// `answer_here`, and [`RpcTable`](crate::RpcTable). The state needs a field `forwarder`. Only the table of
-/// `switchboard-messaging` can use `split`.
+/// `answer_here`, and [`RpcTable`](crate::RpcTable). The state needs the fields `forwarder` and
+/// `load`. Only the table of `switchboard-messaging` can use `split`.
 #[macro_export]
 macro_rules! rpc_table {
     (
@@ -57,6 +60,15 @@ macro_rules! rpc_table {
             |$state: $state_type, $caller, $request|
             $($service::$method $(as $form)? for [$($role),+] => {
                 $($check?;)*
+                $(
+                    $(let _timer = $state.load.begin_call_to(
+                        stringify!($method), Some(&$caller), $to,
+                    );)?
+                    $(let _timer = $state.load.begin_call(
+                        stringify!($method), Some(&$caller), &$request.$items,
+                        |$item| $crate::RequestTarget::user($user),
+                    );)?
+                )?
                 rpc_table!(@first
                     $($serve,)?
                     $(

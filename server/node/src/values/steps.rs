@@ -83,6 +83,8 @@ pub struct StepCounts {
     pub would_refuse: u32,
     /// The size of the reply for whose lack of room the steps have stopped, or 0.
     pub lacking_reply_bytes: u32,
+    /// The index of the step that has run longest. Only steps that can be slow are timed.
+    pub longest_step: u32,
 }
 
 pub trait ClientSteps: StepBatch {
@@ -307,7 +309,7 @@ impl StepRouter {
             is_repeat: request.is_repeat,
             is_only_attempt: false,
         };
-        let (answer, StepCounts { hits, misses, lacking_reply_bytes, .. }) =
+        let (answer, StepCounts { hits, misses, lacking_reply_bytes, longest_step, .. }) =
             self.run_steps(&group, steps, tickets).await;
         let stop = match answer.stop {
             None => Stop::NoStop,
@@ -317,7 +319,14 @@ impl StepRouter {
             Some(StepStop::OutcomeUnknown) => Stop::OutcomeUnknown,
         };
         let replies = answer.replies;
-        Ok(v1::RunStepsResponse { replies, stop: stop.into(), hits, misses, lacking_reply_bytes })
+        Ok(v1::RunStepsResponse {
+            replies,
+            stop: stop.into(),
+            hits,
+            misses,
+            lacking_reply_bytes,
+            longest_step,
+        })
     }
 }
 
@@ -357,8 +366,10 @@ fn decode_answer(answer: Result<Answer, Status>) -> Option<(StepAnswer, StepCoun
         Stop::Unavailable => Some(StepStop::Unavailable),
         Stop::OutcomeUnknown => Some(StepStop::OutcomeUnknown),
     };
-    let v1::RunStepsResponse { replies, hits, misses, lacking_reply_bytes, .. } = response;
-    let counts = StepCounts { hits, misses, lacking_reply_bytes, ..StepCounts::default() };
+    let v1::RunStepsResponse { replies, hits, misses, lacking_reply_bytes, longest_step, .. } =
+        response;
+    let counts =
+        StepCounts { hits, misses, lacking_reply_bytes, longest_step, ..StepCounts::default() };
     Some((StepAnswer { replies, stop, commit_time: None }, counts))
 }
 

@@ -7,7 +7,10 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use switchboard_api::limits::VALUE_BYTES_MAX;
 use switchboard_engine::ValueKey;
-use switchboard_node::{ShardScan, StoreNode, ValueResult};
+use switchboard_node::{
+    ShardScan, StoreNode, ValueResult,
+    limits::{SLOW_CALL_TIME, SLOW_CALLS_MAX},
+};
 use switchboard_process::metrics::read_resident_bytes;
 
 use crate::{
@@ -87,6 +90,8 @@ fn describe_node(server: &RespServer) -> Vec<(&'static str, String)> {
     let used: u64 = replicas.iter().map(|it| it.shard().value_stats().memory_bytes).sum();
     let expired: u64 = replicas.iter().map(|it| it.shard().count_expired_values()).sum();
     let max = store.values.memory_bytes_max();
+    let peak = store.values.update_memory_peak(used);
+    let (_, system) = store.values.memory_usage();
     let in_mib = |bytes| bytes as f64 / f64::from(1 << 20);
     let about = format!(
         "redis_version:{REDIS_VERSION} switchboard_version:{version} redis_mode:standalone \
@@ -99,9 +104,13 @@ fn describe_node(server: &RespServer) -> Vec<(&'static str, String)> {
         format!("used_memory_rss:{bytes} used_memory_rss_human:{:.2}M", in_mib(bytes))
     });
     let memory = format!(
-        "used_memory:{used} used_memory_human:{:.2}M {resident} maxmemory:{max} \
-         maxmemory_human:{:.2}M maxmemory_policy:noeviction number_of_cached_scripts:{}",
+        "used_memory:{used} used_memory_human:{:.2}M {resident} used_memory_peak:{peak} \
+         used_memory_peak_human:{:.2}M total_system_memory:{system} \
+         total_system_memory_human:{:.2}M maxmemory:{max} maxmemory_human:{:.2}M \
+         maxmemory_policy:noeviction number_of_cached_scripts:{}",
         in_mib(used),
+        in_mib(peak),
+        in_mib(system),
         in_mib(max),
         server.scripts.count()
     );
@@ -204,6 +213,8 @@ fn get_settings(plan: &mut CommandPlan, patterns: &[Bytes]) -> RespResult<()> {
         ("port", plan.server.port.to_string()),
         ("proto-max-bulk-len", VALUE_BYTES_MAX.to_string()),
         ("save", String::new()),
+        ("slowlog-log-slower-than", SLOW_CALL_TIME.as_micros().to_string()),
+        ("slowlog-max-len", SLOW_CALLS_MAX.to_string()),
         ("timeout", "0".to_owned()),
     ];
     let wanted = settings.into_iter().filter(|(name, _)| is_wanted(name));

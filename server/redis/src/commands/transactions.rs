@@ -49,6 +49,7 @@ pub(super) fn watch(session: &mut RespSession, keys: &[Bytes]) -> RespResult<()>
     if session.transaction.is_some() {
         return Err(RespError::new("ERR WATCH inside MULTI is not allowed"));
     }
+    session.plan.origin.task_key = Some((session.plan.database, keys[0].clone()));
     let keys: RespResult<Vec<ValueKey>> = keys.iter().map(|key| session.plan.key(key)).collect();
     let watched = session.watched.get_or_insert_with(|| Arc::new(Mutex::new(Ok(None)))).clone();
     let server = session.plan.server.clone();
@@ -142,12 +143,22 @@ pub(super) fn execute(session: &mut RespSession) -> RespResult<()> {
         let transaction = Transaction { calls: calls.collect(), watched: Vec::new(), is_resp3 };
         return plan.push(PlannedWork::Step(RespStep::Transaction(transaction)));
     }
+    plan.origin.task_key = find_first_key(&plan.work);
     let task = run_mixed(plan.server.clone(), std::mem::take(&mut plan.work), watched, is_resp3);
     let charge = Charge::new(&session.client.account, queued.bytes);
     plan.push(PlannedWork::Task(Box::pin(async move {
         let _charge = charge;
         task.await.unwrap_or_else(encode_error)
     })))
+}
+
+fn find_first_key(work: &[PlannedWork]) -> Option<(u8, Bytes)> {
+    work.iter().find_map(|work| match work {
+        PlannedWork::Step(RespStep::Single(call)) => {
+            Some((call.database, call.key_words().next()?.clone()))
+        }
+        _ => None,
+    })
 }
 
 /// Publications stay apart if there is no step, or if they would make it too large to be atomic.

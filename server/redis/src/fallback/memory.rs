@@ -6,15 +6,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use switchboard_engine::{
-    Fields, ValueKey, ValueKind,
-    limits::{SMALL_VALUE_BYTES_MAX, SORTED_SET_OVERHEAD_BYTES, VALUE_RECORD_BYTES},
-};
+use switchboard_engine::{Fields, ValueKey, ValueKind};
 use switchboard_node::{DataSelection, NodeValues, ValueView};
 
 use crate::{
     LuaScript,
-    keyspace::name_key,
+    keyspace::{measure_value, name_key},
     limits::{RESP_KEYS_PER_READ_MAX, RESP_REQUEST_BYTES_MAX},
     replies::parse_number,
     results::{MEMORY_FULL, RespResult, check_value_len},
@@ -138,7 +135,7 @@ impl KeyEstimate {
     }
 
     fn growth(&self, key: &ValueKey, old: Option<&ValueView>) -> i64 {
-        let old_bytes = old.map_or(0, |old| measure(key, old.kind, old.size as usize));
+        let old_bytes = old.map_or(0, |old| measure_value(key, old.kind, old.size as usize));
         let kept = if self.drops_old { None } else { old };
         let Some(kind) = kept.map(|it| it.kind).or(self.kind) else { return -old_bytes };
         let kept_len = kept.map_or(0, |it| self.measure_kept(it));
@@ -149,7 +146,7 @@ impl KeyEstimate {
         } else {
             len + self.script_bytes
         };
-        measure(key, kind, len) - old_bytes
+        measure_value(key, kind, len) - old_bytes
     }
 
     /// The length of a value without the fields that the step overwrites.
@@ -172,17 +169,6 @@ fn find_range_end(words: &[Bytes]) -> Option<usize> {
 /// The name and the value each follow their length.
 fn measure_field(name: &[u8], value_len: usize) -> usize {
     2 + name.len() + value_len
-}
-
-fn measure(key: &ValueKey, kind: ValueKind, len: usize) -> i64 {
-    let data_bytes = match kind {
-        // A large string stays on the disk.
-        ValueKind::String if len > SMALL_VALUE_BYTES_MAX => 0,
-        // Members are kept by name and by score.
-        ValueKind::SortedSet => 2 * len + SORTED_SET_OVERHEAD_BYTES,
-        _ => len,
-    };
-    (VALUE_RECORD_BYTES + key.key().len() + data_bytes) as i64
 }
 
 /// Goes by the commands that the source names. A script that only reads or removes must work when

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use super::{
     queue::{CommandQueue, QueuedStep},
     reply_account::ReplyAccount,
+    slow_work::SlowWorkSlot,
 };
 use crate::{
     limits::{HOLD_MAX, RESP_QUEUE_ENTRIES_KEPT, RESP_REQUEST_BYTES_MAX},
@@ -198,6 +199,7 @@ impl SentRequests {
         &mut self,
         queue: &mut CommandQueue,
         server: &RespServer,
+        slow_work: &mut SlowWorkSlot,
         context: &mut Context<'_>,
     ) -> Poll<Option<StepStop>> {
         let Some(oldest) = self.in_flight.front_mut() else { return Poll::Ready(None) };
@@ -211,6 +213,14 @@ impl SentRequests {
             return Poll::Ready(Some(StepStop::Unfit));
         };
         server.totals.count_reads(counts.hits, counts.misses);
+        // The steps of a request are answered together, so its time goes to the one that ran longest.
+        let longest = counts.longest_step as usize;
+        if (longest < answer.replies.len() || answer.stop != Some(StepStop::SendAgain))
+            && let Some(&position) = positions.as_slice().get(longest)
+            && let Some(sent_at) = queue.step_at(position).and_then(|it| it.first_sent_at)
+        {
+            slow_work.note(server, queue, position, sent_at);
+        }
         let is_unfit = answer.stop == Some(StepStop::Unfit);
         let lacking_bytes = if is_unfit { counts.lacking_reply_bytes as usize } else { 0 };
         if let Some(replies) = &mut self.replies {

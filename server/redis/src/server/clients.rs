@@ -1,4 +1,4 @@
-//! The open connections, and `CLIENT`.
+//! The open connections.
 
 use std::{
     collections::BTreeMap,
@@ -6,12 +6,14 @@ use std::{
     net::{Shutdown, SocketAddr},
     ops::RangeInclusive,
     pin::Pin,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering::Relaxed},
+    },
     task::{Context, Poll},
     time::Instant,
 };
 
-use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use switchboard_process::budget::{ClientAccount, ClientBudget};
 use tokio::{
@@ -20,12 +22,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    RespError, RespReply,
-    limits::RESP_NAME_BYTES_MAX,
-    replies::{quote, unknown_subcommand},
-    results::RespResult,
-};
+use crate::{RespError, limits::RESP_NAME_BYTES_MAX, results::RespResult};
 
 #[derive(Clone)]
 pub(crate) struct ClientTable {
@@ -33,15 +30,57 @@ pub(crate) struct ClientTable {
     budget: Arc<ClientBudget>,
 }
 
-struct ClientDetails {
-    address: SocketAddr,
+pub(crate) struct ClientDetails {
+    pub(crate) address: SocketAddr,
     socket: SharedSocket,
     stop: CancellationToken,
-    connected_at: Instant,
-    database: i64,
-    name: String,
-    library: String,
-    library_version: String,
+    pub(crate) connected_at: Instant,
+    pub(crate) database: i64,
+    pub(crate) name: String,
+    pub(crate) library: String,
+    pub(crate) library_version: String,
+    pub(crate) activity: Arc<ClientActivity>,
+}
+
+impl ClientDetails {
+    /// The node's end of the connection.
+    pub(crate) fn local_address(&self) -> Option<SocketAddr> {
+        self.socket.lock().local_addr().ok()
+    }
+}
+
+/// What changes with each command. Only the connection's own task writes it, and needs no lock.
+#[derive(Default)]
+pub(crate) struct ClientActivity {
+    commands: AtomicU64,
+    last_command: AtomicU16,
+    is_subscriber: AtomicBool,
+}
+
+/// A command's place in the table of commands, and the number of its subcommand from 1 on, or 0.
+pub(crate) type FullCommandId = [u8; 2];
+
+impl ClientActivity {
+    pub(crate) fn note_command(&self, id: FullCommandId) {
+        self.last_command.store(u16::from_ne_bytes(id), Relaxed);
+        self.commands.store(self.commands() + 1, Relaxed);
+    }
+
+    pub(crate) fn commands(&self) -> u64 {
+        self.commands.load(Relaxed)
+    }
+
+    pub(crate) fn last_command(&self) -> Option<FullCommandId> {
+        (self.commands() > 0).then(|| self.last_command.load(Relaxed).to_ne_bytes())
+    }
+
+    pub(crate) fn set_subscriber(&self, is_subscriber: bool) {
+        self.is_subscriber.store(is_subscriber, Relaxed);
+    }
+
+    pub(crate) fn is_subscriber(&self) -> bool {
+        self.is_subscriber.load(Relaxed)
+    }
 }
 
 /// Keeps a connection in the table until it is dropped.
@@ -50,6 +89,7 @@ pub(crate) struct ClientEntry {
     pub(crate) address: SocketAddr,
     pub(crate) account: Arc<ClientAccount>,
     pub(crate) socket: SharedSocket,
+    pub(crate) activity: Arc<ClientActivity>,
     table: ClientTable,
 }
 
@@ -66,6 +106,7 @@ impl ClientTable {
         socket: SharedSocket,
         stop: CancellationToken,
     ) -> ClientEntry {
+        let activity = Arc::new(ClientActivity::default());
         let details = ClientDetails {
             address,
             socket: socket.clone(),
@@ -75,6 +116,7 @@ impl ClientTable {
             name: String::new(),
             library: String::new(),
             library_version: String::new(),
+            activity: activity.clone(),
         };
         let to_cut = socket.clone();
         let close = move || {
@@ -83,11 +125,27 @@ impl ClientTable {
         };
         let account = ClientAccount::open(&self.budget, format!("Redis client {address}"), close);
         self.by_id.lock().insert(id, details);
-        ClientEntry { id, address, account, socket, table: self.clone() }
+        ClientEntry { id, address, account, socket, activity, table: self.clone() }
     }
 
-    pub(crate) fn describe(&self, ids: RangeInclusive<i64>) -> RespReply {
-        RespReply::Verbatim(self.by_id.lock().range(ids).map(describe).collect())
+    /// Joins the lines that `describe` gives for the clients with these ids.
+    pub(crate) fn describe(
+        &self,
+        ids: RangeInclusive<i64>,
+        describe: fn(i64, &ClientDetails) -> String,
+    ) -> String {
+        self.by_id.lock().range(ids).map(|(id, client)| describe(*id, client)).collect()
+    }
+
+    /// Cuts the chosen connections without their replies, and returns their number. They leave the
+    /// table at once, although their tasks may first finish a command.
+    pub(crate) fn kill(&self, mut is_chosen: impl FnMut(i64, &ClientDetails) -> bool) -> usize {
+        let killed = Vec::from_iter(self.by_id.lock().extract_if(.., |id, it| is_chosen(*id, it)));
+        for (_, client) in &killed {
+            client.stop.cancel();
+            client.socket.cut();
+        }
+        killed.len()
     }
 
     pub(crate) fn close_all(&self) {
@@ -120,16 +178,6 @@ fn read_word(word: &[u8], what: &str) -> RespResult<String> {
     Ok(String::from_utf8_lossy(word).into_owned())
 }
 
-fn describe((id, client): (&i64, &ClientDetails)) -> String {
-    let ClientDetails { address, connected_at, database, name, library, library_version, .. } =
-        client;
-    format!(
-        "id={id} addr={address} name={name} age={} db={database} lib-name={library} \
-         lib-ver={library_version}\n",
-        connected_at.elapsed().as_secs()
-    )
-}
-
 impl ClientEntry {
     fn change(&self, change: impl FnOnce(&mut ClientDetails)) {
         self.table.by_id.lock().entry(self.id).and_modify(change);
@@ -143,38 +191,18 @@ impl ClientEntry {
         self.change(|it| it.database = number);
     }
 
-    /// `CLIENT`, except for `CLIENT LIST`.
-    pub(crate) fn answer(&self, subcommand: &[u8], arguments: &[Bytes]) -> RespResult {
-        let first = arguments.first().map(|it| quote(it).to_ascii_lowercase()).unwrap_or_default();
-        match (&quote(subcommand).to_ascii_lowercase()[..], &first[..], arguments) {
-            ("id", _, []) => return Ok(RespReply::Integer(self.id)),
-            ("getname", _, []) => {
-                let name = self.table.by_id.lock().get(&self.id).map(|it| it.name.clone());
-                return Ok(RespReply::Bulk(name.filter(|it| !it.is_empty()).map(Bytes::from)));
-            }
-            ("info", _, []) => return Ok(self.table.describe(self.id..=self.id)),
-            ("setname", _, [name]) => self.set_name(name)?,
-            ("setinfo", "lib-name", [_, name]) => {
-                read_word(name, "lib-name").map(|name| self.change(|it| it.library = name))?;
-            }
-            ("setinfo", "lib-ver", [_, text]) => {
-                read_word(text, "lib-ver")
-                    .map(|text| self.change(|it| it.library_version = text))?;
-            }
-            // Nothing is evicted, so nothing has to be spared.
-            ("no-evict" | "no-touch", "on" | "off", [_]) | ("setinfo", _, [_, _]) => {}
-            ("list" | "no-evict" | "no-touch", ..) => return Err(RespError::SYNTAX),
-            (name @ ("id" | "getname" | "info" | "setname" | "setinfo"), ..) => {
-                return Err(RespError::argument_count(&format!("client|{name}")));
-            }
-            (name, ..) => {
-                return Err(unknown_subcommand(
-                    name,
-                    "ID, INFO, LIST, GETNAME, SETNAME or SETINFO",
-                ));
-            }
-        }
-        Ok(RespReply::OK)
+    /// `None` until the client has set one.
+    pub(crate) fn name(&self) -> Option<String> {
+        let name = self.table.by_id.lock().get(&self.id).map(|it| it.name.clone());
+        name.filter(|name| !name.is_empty())
+    }
+
+    pub(crate) fn set_library(&self, name: &[u8]) -> RespResult<()> {
+        read_word(name, "lib-name").map(|name| self.change(|it| it.library = name))
+    }
+
+    pub(crate) fn set_library_version(&self, text: &[u8]) -> RespResult<()> {
+        read_word(text, "lib-ver").map(|text| self.change(|it| it.library_version = text))
     }
 }
 

@@ -49,6 +49,9 @@ pub(crate) struct ReplyOrigin {
     pub(crate) is_logged_in: bool,
     /// The commands of the transaction, if this is `EXEC`.
     pub(crate) queued: Vec<CommandId>,
+    /// The database and the first key of a `WATCH` or an `EXEC` that runs as a task. A step knows its
+    /// own keys.
+    pub(crate) task_key: Option<(u8, Bytes)>,
 }
 
 struct CommandCounts {

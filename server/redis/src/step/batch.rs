@@ -1,6 +1,9 @@
 //! Runs steps for the executor of a shard.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    sync::{Arc, OnceLock},
+    time::{Duration, Instant},
+};
 
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
@@ -58,6 +61,8 @@ pub(crate) struct RespBatch {
 struct BatchResults {
     counts: StepCounts,
     room: ReplyRoom,
+    /// The time of the step that `counts` names as the longest.
+    longest_run: Duration,
 }
 
 impl RespBatch {
@@ -71,7 +76,11 @@ impl RespBatch {
             steps,
             placement,
             expected_reply_bytes,
-            results: Mutex::new(BatchResults { counts: StepCounts::default(), room }),
+            results: Mutex::new(BatchResults {
+                counts: StepCounts::default(),
+                room,
+                longest_run: Duration::ZERO,
+            }),
             news: OnceLock::new(),
             publisher: OnceLock::new(),
             account: OnceLock::new(),
@@ -116,6 +125,8 @@ impl StepBatch for RespBatch {
         reply: &mut BytesMut,
     ) {
         let step = &*self.steps[index];
+        // Any other step moves to a thread before it gets slow.
+        let began_at = (step.has_script() || values.context().may_block).then(Instant::now);
         let mut source =
             ShardSource { values, time, step, placement: self.placement, used_bytes: 0 };
         // The executor passes a step with a longer reply back to the client's node.
@@ -132,7 +143,11 @@ impl StepBatch for RespBatch {
         if values.is_halted() {
             return;
         }
-        let BatchResults { counts, room } = &mut *self.results.lock();
+        let BatchResults { counts, room, longest_run } = &mut *self.results.lock();
+        if let Some(time) = began_at.map(|at| at.elapsed()).filter(|time| time > longest_run) {
+            *longest_run = time;
+            counts.longest_step = index as u32;
+        }
         let has_room = room.admit(index, reply.len());
         counts.lacking_reply_bytes = if has_room { 0 } else { reply.len() as u32 };
         if !has_room || !self.try_charge_reply(step, reply.len()) {

@@ -140,6 +140,10 @@ pub(crate) struct StepCall {
 
 impl StepCall {
     pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.key_words().map(|key| &key[..])
+    }
+
+    pub(crate) fn key_words(&self) -> impl Iterator<Item = &Bytes> {
         let (words, words_per_key) = match &self.target {
             CallTarget::Script(call) => (&call.input.keys[..], 1),
             CallTarget::Command(command, arguments) => match command.keys {
@@ -148,7 +152,7 @@ impl StepCall {
                 keys => (&arguments[..], keys.words_per_key()),
             },
         };
-        words.iter().step_by(words_per_key).map(|key| &key[..])
+        words.iter().step_by(words_per_key)
     }
 
     pub(crate) fn may_write(&self) -> bool {

@@ -1,6 +1,6 @@
 //! The processes that call a gRPC server, and the check of their roles.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{collections::HashMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use switchboard_api::{
     limits::WATCHES_PER_CONNECTION_MAX,
@@ -37,6 +37,8 @@ const ROLES_BY_RANK: [CertificateRole; 5] = [
 pub struct Caller {
     /// `None` for a caller in plain text, which is accepted only where all processes are trusted.
     certificate: Option<Arc<ProcessCertificate>>,
+    /// `None` for a caller in this process.
+    pub(super) address: Option<SocketAddr>,
     /// `None` for a caller in this process, which has no other server to go to.
     pub(super) connection: Option<Arc<ClientConnection>>,
     /// `None` for a caller in this process, and on a server without a budget.
@@ -85,6 +87,7 @@ impl Caller {
         let watch_slots = Arc::new(Semaphore::new(WATCHES_PER_CONNECTION_MAX));
         Self {
             certificate: None,
+            address: None,
             connection: None,
             account: None,
             watch_slots,
@@ -94,6 +97,12 @@ impl Caller {
 
     pub(super) fn certified(certificate: ProcessCertificate) -> Self {
         Self { certificate: Some(Arc::new(certificate)), ..Self::trusted() }
+    }
+
+    /// The caller's end of its connection. `None` for a caller in this process.
+    #[must_use]
+    pub fn address(&self) -> Option<SocketAddr> {
+        self.address
     }
 
     /// The name in the caller's certificate.

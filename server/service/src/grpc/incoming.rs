@@ -118,6 +118,7 @@ fn accept_with_timeout(
             match opened {
                 Ok(mut connection) => {
                     connection.admission = Some(admission);
+                    connection.caller.address = Some(address);
                     Some((event_loop, connection))
                 }
                 Err(refused) => {

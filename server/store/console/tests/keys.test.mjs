@@ -71,6 +71,19 @@ test("on a phone, keys and values stay text, and a look and a deletion are audit
   await phone.page.close();
 });
 
+test("a hot key and a slow script are shown, and stay text", async () => {
+  const script = "for i = 1, 2e7 do end";
+  await redis(5, ...Array(20_000).fill(["EXISTS", MARKUP]), ["EVAL", script, "1", "report"]);
+  const phone = await Console.open(browser, node(5).url, PHONE);
+  for (const console of [local, phone]) {
+    const load = console.get("region", "Load");
+    await load.getByText(SHOWN_MARKUP).first().waitFor();
+    await console.expect(load, /Slowest calls.*eval.*report/s);
+    await console.checkAccessibility();
+  }
+  await phone.page.close();
+});
+
 test("a key without the scope values sees no keys", async () => {
   const created = await switchboard(
     "key",
@@ -85,4 +98,6 @@ test("a key without the scope values sees no keys", async () => {
   await remote.signIn(/sb_\w+/.exec(created)[0]);
   await remote.findKeys("");
   await remote.expect(remote.get("region", "Keys"), /needs a key with the scope values/);
+  await remote.expect(remote.get("region", "Load"), /Busiest keys\s+Sign in with the scope values/);
+  assert.doesNotMatch(await remote.get("region", "Load").innerText(), /img|report/);
 });

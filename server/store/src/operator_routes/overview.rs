@@ -1,5 +1,5 @@
-//! The routes that report on the cluster: its health, the overview of the console, and the deepest
-//! mailboxes.
+//! The routes that report on the cluster: its health, the overview of the console, its load, and
+//! the deepest mailboxes.
 
 use std::{collections::BTreeMap, future::ready, net::SocketAddr, sync::Arc};
 
@@ -12,12 +12,15 @@ use switchboard_admin::{
 use switchboard_api::v1::{self, deepest_mailboxes_response::Mailbox};
 use switchboard_engine::NodeInfo;
 use switchboard_http::{ApiRequest, ApiResult, insert_user};
-use switchboard_node::EventKind;
+use switchboard_node::{EventKind, Scope};
 use switchboard_raft::NodeId;
 use tokio::time::timeout;
 
 use super::audit_json;
-use crate::limits;
+use crate::{
+    limits,
+    load_json::{VisibleSecrets, load_json},
+};
 
 /// `GET /v1/cluster/overview`: everything that the console shows of the cluster, in one answer.
 pub(super) async fn describe(admin: Arc<Admin>, request: ApiRequest) -> ApiResult {
@@ -117,6 +120,15 @@ fn process_json(process: &ProcessView) -> Value {
         "connections": process.connections.unwrap_or(0),
         "alarms": process.alarms,
     })
+}
+
+/// `GET /v1/cluster/load`: what is busy. It is no part of the overview, because it has secrets.
+pub(super) async fn describe_load(admin: Arc<Admin>, request: ApiRequest) -> ApiResult {
+    let visible = VisibleSecrets {
+        has_keys: request.caller.allows(Scope::Values),
+        has_users: request.caller.allows(Scope::ReadUsers),
+    };
+    Ok(load_json(&admin.load.collect().await, visible))
 }
 
 /// `GET /v1/cluster/mailboxes`: the mailboxes in which most messages wait.

@@ -16,7 +16,8 @@ use crate::{
 /// What the console sends from a browser on the node's machine.
 const LOCAL: &str = "Host: localhost:7401\r\nSwitchboard-Console: 1";
 /// The routes of the console, with their scopes.
-const ROUTES: [(&str, &str, &str); 8] = [
+const ROUTES: [(&str, &str, &str); 9] = [
+    ("GET", "/v1/cluster/load", "cluster:read"),
     ("GET", "/v1/cluster/overview", "cluster:read"),
     ("POST", "/v1/cluster/plans", "cluster:read"),
     ("GET", "/v1/cluster/mailboxes", "users:read"),

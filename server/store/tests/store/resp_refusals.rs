@@ -102,9 +102,10 @@ async fn errors_that_scripts_make_up_do_not_hide_those_of_the_store() {
 async fn a_dry_run_and_the_port_agree_on_the_subcommands() {
     let (_dir, store) = start_with(|_| {}).await;
     let mut client = RespClient::connect(&store).await;
-    let subcommands = "channels count docs exists flush get getname id info kill list load no-evict \
-                       no-touch numpat numsub set setinfo setname shardchannels shardnumsub";
-    for command in ["client", "command", "config", "pubsub", "script"] {
+    let subcommands = "channels count docs exists flush get getname id info kill len list load \
+                       no-evict no-touch numpat numsub pause reset set setinfo setname \
+                       shardchannels shardnumsub usage";
+    for command in ["client", "command", "config", "memory", "pubsub", "script", "slowlog"] {
         for subcommand in subcommands.split(' ') {
             let reply = client.call(&format!("{command} {subcommand}")).await;
             let is_known = !reply.starts_with("-ERR unknown subcommand");

@@ -23,6 +23,7 @@ mod home_redirects;
 mod key_service;
 mod last_copies;
 mod linearizability;
+mod load;
 mod memory;
 mod operators;
 mod outside_services;

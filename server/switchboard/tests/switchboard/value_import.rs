@@ -213,7 +213,7 @@ fn a_dry_run_needs_no_store_and_names_the_keys_and_commands_that_would_not_work(
                 "zadd:calls=9",
                 "lpush:calls=7",
                 "config|get:calls=1",
-                "client|kill:calls=2",
+                "client|pause:calls=2",
                 "command|docs:calls=1",
                 "httl:calls=1",
             ];
@@ -233,7 +233,7 @@ fn a_dry_run_needs_no_store_and_names_the_keys_and_commands_that_would_not_work(
         "kinds": { "sorted_set": { "keys": 1, "bytes": 16, "largest_bytes": 16 } },
         "failed": 1,
         "failures": [{ "key": "jobs", "reason": "the store has no type `list`" }],
-        "missing_commands": { "client|kill": 2, "lpush": 7 },
+        "missing_commands": { "client|pause": 2, "lpush": 7 },
     });
     assert_eq!(parse_json(&text(&output.stdout)), expected);
 }

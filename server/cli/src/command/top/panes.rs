@@ -3,6 +3,8 @@
 use switchboard_output::format::{format_bytes, format_node, format_option};
 use switchboard_process::telemetry::printable_line;
 
+use super::content::{PaneContent, RowStyle};
+use super::load::{build_busiest_pane, build_slow_calls_pane};
 use super::rates::ApplyRates;
 use super::sample::{ClusterSample, NodeSample, ProcessSample, ShardSample};
 use crate::command::moves::MoveStatus;
@@ -15,28 +17,13 @@ pub(super) enum Pane {
     Shards,
     Gateways,
     Moves,
-}
-
-/// How a row is highlighted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum RowStyle {
-    Normal,
-    /// The node, shard or move in this row has a fault.
-    Alarm,
-    /// There was no answer, so the row shows the last known values.
-    Stale,
-}
-
-/// The table of a pane. A narrow terminal cuts off the last columns, so the most important come
-/// first.
-#[derive(Debug)]
-pub(super) struct PaneContent {
-    pub(super) header: Vec<&'static str>,
-    pub(super) rows: Vec<(RowStyle, Vec<String>)>,
+    Busiest,
+    SlowCalls,
 }
 
 impl Pane {
-    pub(super) const ALL: [Pane; 4] = [Pane::Nodes, Pane::Shards, Pane::Gateways, Pane::Moves];
+    pub(super) const ALL: [Pane; 6] =
+        [Pane::Nodes, Pane::Shards, Pane::Gateways, Pane::Moves, Pane::Busiest, Pane::SlowCalls];
 
     pub(super) fn title(self) -> &'static str {
         match self {
@@ -44,6 +31,8 @@ impl Pane {
             Pane::Shards => "shards",
             Pane::Gateways => "gateways and chats",
             Pane::Moves => "moves",
+            Pane::Busiest => "busiest in the last minute",
+            Pane::SlowCalls => "slowest calls in the last minute",
         }
     }
 
@@ -59,6 +48,8 @@ impl Pane {
             Pane::Shards => build_shards_pane(sample, rates),
             Pane::Gateways => build_gateways_pane(sample),
             Pane::Moves => build_moves_pane(sample),
+            Pane::Busiest => build_busiest_pane(sample),
+            Pane::SlowCalls => build_slow_calls_pane(sample),
         }
     }
 }
@@ -104,7 +95,7 @@ fn build_nodes_pane(sample: &ClusterSample, rates: Option<&ApplyRates>) -> PaneC
 }
 
 fn build_shards_pane(sample: &ClusterSample, rates: Option<&ApplyRates>) -> PaneContent {
-    let mut header = vec!["shard", "leader", "term", "applied"];
+    let mut header = vec!["shard", "leader", "requests/s", "term", "applied"];
     header.extend(rates.map(|_| "entries/s"));
     header.extend(["lag", "keys", "memory", "replicas"]);
     let has_messenger = sample.store.has_messenger;
@@ -115,6 +106,7 @@ fn build_shards_pane(sample: &ClusterSample, rates: Option<&ApplyRates>) -> Pane
         let mut cells = vec![
             shard.shard.to_string(),
             format_node(shard.leader),
+            format_rate(sample.request_rate(shard.shard).as_ref()),
             shard.term.to_string(),
             shard.applied_index.to_string(),
         ];

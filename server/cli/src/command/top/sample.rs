@@ -10,9 +10,10 @@ mod tests;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 use switchboard_api::v1;
 use switchboard_store::{
+    VisibleSecrets, load_json,
     summary::{StoreSummary, TrafficRates},
     view::{ClusterView, NodeView, Severity, ShardView, find_problems},
 };
@@ -29,11 +30,23 @@ pub(super) struct ClusterSample {
     pub(super) gateways: Option<Vec<ProcessSample>>,
     /// `None` until the first answer.
     pub(super) moves: Option<Vec<MoveStatus>>,
+    /// `None` if the last request for it has failed.
+    #[serde(serialize_with = "serialize_load")]
+    pub(super) load: Option<v1::LoadReport>,
     pub(super) totals: ClusterTotals,
     pub(super) faults: SampleFaults,
     /// The problems of the view, apart from notices.
     #[serde(skip)]
     problems: Vec<String>,
+}
+
+/// Only an operator gets the report, and an operator may read all values and users.
+fn serialize_load<S: Serializer>(
+    load: &Option<v1::LoadReport>,
+    json: S,
+) -> Result<S::Ok, S::Error> {
+    let visible = VisibleSecrets { has_keys: true, has_users: true };
+    load.as_ref().map(|load| load_json(load, visible)).serialize(json)
 }
 
 /// The errors of the requests that failed in this sample.
@@ -42,6 +55,7 @@ pub(super) struct SampleFaults {
     pub(super) store: Option<String>,
     pub(super) gateways: Option<String>,
     pub(super) moves: Option<String>,
+    pub(super) load: Option<String>,
 }
 
 /// A store node's statistics. If the node does not answer, these are the last known values.
@@ -146,8 +160,19 @@ impl ClusterSample {
             Ok(moves) => next.moves = Some(moves.iter().map(MoveStatus::from).collect()),
             Err(error) => next.faults.moves = Some(error),
         }
+        next.load = result.load.transpose().unwrap_or_else(|error| {
+            next.faults.load = Some(error);
+            None
+        });
         next.totals = ClusterTotals::new(&next);
         next
+    }
+
+    /// The requests a second for `shard`. `None` if the load is unknown.
+    pub(super) fn request_rate(&self, shard: u32) -> Option<f64> {
+        let loads = &self.load.as_ref()?.shards;
+        let found = loads.binary_search_by_key(&shard, |load| load.shard);
+        Some(found.map_or(0.0, |index| loads[index].requests_per_second))
     }
 
     fn with_view(&self, view: ClusterView, at: Duration) -> ClusterSample {

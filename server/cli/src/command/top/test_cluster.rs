@@ -99,6 +99,39 @@ pub(super) fn poll_result(at_s: u64, nodes: &[TestNode]) -> PollResult {
         }),
         gateways: Ok(vec![gateway]),
         moves: Ok(vec![stalled_move]),
+        load: Some(Ok(load_with_hot_key("cart:7"))),
+    }
+}
+
+/// One client makes most requests, all for `key`. One of them was slow.
+pub(super) fn load_with_hot_key(key: &'static str) -> v1::LoadReport {
+    let key_bytes = key.len() as u32;
+    let target = Some(v1::LoadTarget { key: Some(key.into()), key_bytes, ..Default::default() });
+    let client = Some(v1::LoadClient {
+        interface: "redis".to_owned(),
+        host: "10.0.2.1".to_owned(),
+        name: "shop".to_owned(),
+    });
+    let address = "10.0.2.1:5000".to_owned();
+    let connection = v1::BusyConnection { node_id: 1, address: address.clone(), requests: 700 };
+    v1::LoadReport {
+        requests: 1_000,
+        shards: vec![v1::ShardLoad { shard: 1, requests_per_second: 777.0, ..Default::default() }],
+        keys: vec![v1::BusyTarget { target: target.clone(), shard: 1, requests: 900 }],
+        clients: vec![v1::BusyClient {
+            client: client.clone(),
+            requests: 950,
+            busiest_connection: Some(connection),
+        }],
+        slow_calls: vec![v1::SlowCall {
+            command: "evalsha".to_owned(),
+            duration_us: 250_000,
+            target,
+            client,
+            address,
+            ..Default::default()
+        }],
+        ..Default::default()
     }
 }
 
@@ -106,5 +139,11 @@ pub(super) fn poll_result(at_s: u64, nodes: &[TestNode]) -> PollResult {
 pub(super) fn no_answer(at_s: u64) -> PollResult {
     let error = || "connection refused".to_owned();
     let at = Duration::from_secs(at_s);
-    PollResult { at, cluster: Err(error()), gateways: Err(error()), moves: Err(error()) }
+    PollResult {
+        at,
+        cluster: Err(error()),
+        gateways: Err(error()),
+        moves: Err(error()),
+        load: Some(Err(error())),
+    }
 }

@@ -30,7 +30,7 @@ use crate::command::{
     cluster_poll::PollResult,
     store_figures::{format_duration, format_rate, list_store_figures},
     top::{
-        panes::{PaneContent, RowStyle},
+        content::{PaneContent, RowStyle},
         sample::ClusterTotals,
     },
 };
@@ -120,6 +120,8 @@ impl View {
             KeyCode::Char('s') => self.selected_pane = 1,
             KeyCode::Char('g') => self.selected_pane = 2,
             KeyCode::Char('m') => self.selected_pane = 3,
+            KeyCode::Char('b') => self.selected_pane = 4,
+            KeyCode::Char('c') => self.selected_pane = 5,
             KeyCode::Tab => self.selected_pane = (self.selected_pane + 1) % Pane::ALL.len(),
             KeyCode::BackTab => {
                 let last = Pane::ALL.len() - 1;
@@ -178,7 +180,7 @@ impl View {
     fn footer(&self) -> Line<'static> {
         let space = if self.is_paused { "resume" } else { "pause" };
         let gateways = if Pane::Gateways.is_shown(&self.sample) { "  g gateways" } else { "" };
-        let panes = format!("n nodes  s shards{gateways}  m moves");
+        let panes = format!("n nodes  s shards{gateways}  m moves  b busiest  c calls");
         let keys = format!("q quit  space {space}  {panes}  Tab  ↑↓ PgUp PgDn");
         Line::styled(keys, Style::new().dim())
     }
@@ -348,6 +350,7 @@ fn placeholder(pane: Pane, sample: &ClusterSample) -> String {
         Pane::Nodes | Pane::Shards => &sample.faults.store,
         Pane::Gateways => &sample.faults.gateways,
         Pane::Moves => &sample.faults.moves,
+        Pane::Busiest | Pane::SlowCalls => &sample.faults.load,
     };
     match fault {
         Some(error) => format!("unknown: {error}"),

@@ -4,7 +4,7 @@ use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 use ratatui::style::Modifier;
 
-use super::super::test_cluster::{TestNode, no_answer, poll_result};
+use super::super::test_cluster::{TestNode, load_with_hot_key, no_answer, poll_result};
 use super::*;
 
 const NOW: Duration = Duration::from_secs(100);
@@ -74,6 +74,12 @@ fn all_parts_are_shown() {
         "1 -> 4",
         "node 4 does not answer",
         "alarm: Moving shard 1 has stalled",
+        "777",
+        "90 %",
+        "cart:7",
+        "10.0.2.1:5000 at node 1: 70 %",
+        "redis 10.0.2.1 shop",
+        "250 ms",
         "q quit",
         "space pause",
     ] {
@@ -88,6 +94,18 @@ fn a_store_without_a_messenger_shows_nothing_of_it() {
     let text = draw_text(&mut view_of([result]), 160, 40);
     assert!(text.contains("keys") && text.contains("writes/s"), "{text}");
     assert!(["gateway", "message", "session"].iter().all(|word| !text.contains(word)), "{text}");
+}
+
+#[test]
+fn the_load_names_the_nodes_that_it_lacks_and_its_keys_stay_text() {
+    let mut load = load_with_hot_key("a\u{202e}b");
+    load.old_node_ids.push(2);
+    load.silent_node_ids.push(3);
+    let result = PollResult { load: Some(Ok(load)), ..poll_result(1, &three_nodes()) };
+    let text = draw_text(&mut view_of([result]), 160, 40);
+    for part in ["its release records no load", "it does not answer", "a\u{fffd}b"] {
+        assert!(text.contains(part), "{part} is missing:\n{text}");
+    }
 }
 
 #[test]
@@ -195,12 +213,12 @@ fn keys_quit_pause_and_select_panes() {
     view.update(no_answer(3), NOW);
     assert!(draw_text(&mut view, 120, 40).contains("error:"));
 
-    for (key, selected) in [('s', 1), ('g', 2), ('m', 3), ('n', 0)] {
+    for (key, selected) in [('s', 1), ('g', 2), ('m', 3), ('b', 4), ('c', 5), ('n', 0)] {
         press(&mut view, KeyCode::Char(key));
         assert_eq!(view.selected_pane, selected);
     }
     press(&mut view, KeyCode::BackTab);
-    assert_eq!(view.selected_pane, 3);
+    assert_eq!(view.selected_pane, 5);
     press(&mut view, KeyCode::Tab);
     assert_eq!(view.selected_pane, 0);
 }

@@ -1,0 +1,175 @@
+/** What is busy: shards, keys, users and clients, and the slowest calls. */
+import { request } from "./api.js";
+import { element, failure, find, hint, table, update, withCode } from "./dom.js";
+import { formatData, formatLatency, formatNumber, formatTime } from "./format.js";
+
+/** Each request asks every node. */
+const LOAD_PAUSE_MS = 2_000;
+const ROWS_MAX = 5;
+
+/**
+ * @typedef {object} Target
+ * @property {string} [key]
+ * @property {string} [key_base64]
+ * @property {number} [key_bytes]
+ * @property {string} [namespace]
+ * @property {string} [namespace_base64]
+ * @property {string} [user]
+ * @property {string} [user_base64]
+ *
+ * @typedef {Target & {shard: number, requests: number}} BusyTarget
+ * @typedef {{node: number, address: string, requests: number}} Connection
+ * @typedef {{interface: string, name: string}} ClientName
+ * @typedef {ClientName & {host: string, requests: number, busiest_connection: Connection | null}} Client
+ * @typedef {{command: string, duration_us: number, at_ms: number, node: number}} CallFigures
+ * @typedef {Target & CallFigures & {client: ClientName & {address: string}}} SlowCall
+ *
+ * @typedef {object} Load
+ * @property {number} requests
+ * @property {{shard: number, requests_per_second: number}[]} shards
+ * @property {BusyTarget[] | null} keys
+ * @property {BusyTarget[] | null} users
+ * @property {Client[]} clients
+ * @property {SlowCall[]} slow_calls
+ * @property {number[]} silent_nodes
+ * @property {number[]} old_nodes
+ */
+
+let nextRequestAt = 0;
+/** The scopes of the caller for whom the load is shown. */
+let shownScopes = "";
+
+/** @param {string | undefined} text @param {string | undefined} base64 */
+const nameOf = (text, base64) =>
+  text === undefined && base64 === undefined ? "" : formatData(text, base64);
+
+/** @param {(string | false | null)[]} parts */
+function details(...parts) {
+  const shown = parts.filter(Boolean).map((part) => element("bdi", {}, part));
+  return shown.length > 0 && hint(shown.map((part, at) => [at > 0 && " · ", part]));
+}
+
+/** @param {Target} target @param {string} place */
+function describeTarget(target, place) {
+  const user = nameOf(target.user, target.user_base64);
+  if (target.key_bytes === undefined) return [element("bdi", {}, user), details(place)];
+  const namespace = nameOf(target.namespace, target.namespace_base64);
+  const keptBytes =
+    target.key === undefined ? atob(target.key_base64 ?? "").length : new Blob([target.key]).size;
+  return [
+    element("bdi", {}, nameOf(target.key, target.key_base64), keptBytes < target.key_bytes && "…"),
+    details(place, namespace && `namespace ${namespace}`, user && `user ${user}`),
+  ];
+}
+
+/** @param {ClientName} client @param {string} address */
+const describeClient = (client, address) =>
+  element("bdi", {}, formatData([client.interface, address, client.name].join(" "), undefined));
+
+/** @param {number} share From 0 to 1. @param {string} text */
+const bar = (share, text) => [
+  element("progress", { value: share, "aria-hidden": true }),
+  element("span.count", {}, text),
+];
+
+/** @param {string} title @param {string[]} columns @param {unknown[][]} rows */
+const part = (title, columns, rows) =>
+  element(
+    "div",
+    {},
+    element("h3", {}, title),
+    rows.length > 0 ? table(columns, rows.slice(0, ROWS_MAX)) : hint("None."),
+  );
+
+/** @param {string} title @param {string} scope */
+const hiddenPart = (title, scope) =>
+  element(
+    "div",
+    {},
+    element("h3", {}, title),
+    hint(withCode(`Sign in with the scope \`${scope}\` to see them.`)),
+  );
+
+/** @param {Load} load */
+function shardsPart({ shards }) {
+  const busiest = shards.toSorted((a, b) => b.requests_per_second - a.requests_per_second);
+  const most = Math.max(1, busiest[0]?.requests_per_second ?? 0);
+  const rows = busiest.map(({ shard, requests_per_second: rate }) => [
+    shard,
+    bar(rate / most, formatNumber(rate)),
+  ]);
+  return part("Busiest shards", ["Shard", "#Requests a second"], rows);
+}
+
+/** @param {Load} load */
+function busiestParts({ requests: total, keys, users, clients }) {
+  const percent = (/** @type {number} */ requests) => `${formatNumber((100 * requests) / total)}%`;
+  const figures = (/** @type {number} */ requests) => [
+    formatNumber(requests),
+    bar(requests / total, percent(requests)),
+  ];
+  const targetRow = (/** @type {BusyTarget} */ target) => [
+    describeTarget(target, `shard ${target.shard}`),
+    ...figures(target.requests),
+  ];
+  const clientRow = (/** @type {Client} */ client) => {
+    const busiest = client.busiest_connection;
+    const connection =
+      busiest && `${percent(busiest.requests)} from ${busiest.address} at node ${busiest.node}`;
+    return [[describeClient(client, client.host), details(connection)], ...figures(client.requests)];
+  };
+  const columns = ["#Requests", "#Share"];
+  return [
+    keys
+      ? part("Busiest keys", ["Key", ...columns], keys.map(targetRow))
+      : hiddenPart("Busiest keys", "values"),
+    part("Busiest clients", ["Client", ...columns], clients.map(clientRow)),
+    users
+      ? part("Busiest users", ["User", ...columns], users.map(targetRow))
+      : hiddenPart("Busiest users", "users:read"),
+  ];
+}
+
+/** @param {Load} load */
+function slowCallsPart({ slow_calls }) {
+  const row = (/** @type {SlowCall} */ call) => [
+    [call.command, hint(formatTime(call.at_ms))],
+    describeTarget(call, ""),
+    [describeClient(call.client, call.client.address), hint(`at node ${call.node}`)],
+    formatLatency(call.duration_us),
+  ];
+  const shown = part("Slowest calls", ["Call", "Key or user", "Client", "#Took"], slow_calls.map(row));
+  shown.classList.add("wide");
+  return shown;
+}
+
+/** @param {Load} load */
+function describeLoad(load) {
+  const gaps = [
+    ...load.old_nodes.map((node) => `Node ${node} records no load until it is upgraded.`),
+    ...load.silent_nodes.map((node) => `Node ${node} does not tell its load.`),
+  ];
+  return [
+    gaps.length > 0 && element("p.warning.wide", {}, gaps.join(" ")),
+    load.requests > 0
+      ? [busiestParts(load), shardsPart(load), slowCallsPart(load)]
+      : hint("No request was counted."),
+  ];
+}
+
+/** Asks again if the load is old enough. @param {{scopes: string[]}} overview */
+export async function refreshLoad({ scopes }) {
+  const caller = scopes.join();
+  if (caller !== shownScopes) {
+    // Keys must not stay on the page for a caller who may not read them.
+    shownScopes = caller;
+    nextRequestAt = 0;
+    update(find("load"));
+  }
+  if (performance.now() < nextRequestAt) return;
+  nextRequestAt = Infinity;
+  const content = await request("cluster/load").then(describeLoad, failure);
+  if (caller !== shownScopes) return;
+  update(find("load"), content);
+  nextRequestAt = performance.now() + LOAD_PAUSE_MS;
+}
