@@ -49,22 +49,22 @@ function details(...parts) {
   return shown.length > 0 && hint(shown.map((part, at) => [at > 0 && " · ", part]));
 }
 
-/** @param {Target} target @param {string} place */
-function describeTarget(target, place) {
+/** @param {Target} target @param {string[]} places */
+function describeTarget(target, ...places) {
   const user = nameOf(target.user, target.user_base64);
-  if (target.key_bytes === undefined) return [element("bdi", {}, user), details(place)];
+  if (target.key_bytes === undefined) return [element("bdi", {}, user), details(...places)];
   const namespace = nameOf(target.namespace, target.namespace_base64);
   const keptBytes =
     target.key === undefined ? atob(target.key_base64 ?? "").length : new Blob([target.key]).size;
   return [
     element("bdi", {}, nameOf(target.key, target.key_base64), keptBytes < target.key_bytes && "…"),
-    details(place, namespace && `namespace ${namespace}`, user && `user ${user}`),
+    details(...places, namespace && `namespace ${namespace}`, user && `user ${user}`),
   ];
 }
 
 /** @param {ClientName} client @param {string} address */
-const describeClient = (client, address) =>
-  element("bdi", {}, formatData([client.interface, address, client.name].join(" "), undefined));
+const nameClient = (client, address) =>
+  formatData([client.interface, address, client.name].filter(Boolean).join(" "), undefined);
 
 /** @param {number} share From 0 to 1. @param {string} text */
 const bar = (share, text) => [
@@ -116,7 +116,10 @@ function busiestParts({ requests: total, keys, users, clients }) {
     const busiest = client.busiest_connection;
     const connection =
       busiest && `${percent(busiest.requests)} from ${busiest.address} at node ${busiest.node}`;
-    return [[describeClient(client, client.host), details(connection)], ...figures(client.requests)];
+    return [
+      [element("bdi", {}, nameClient(client, client.host)), details(connection)],
+      ...figures(client.requests),
+    ];
   };
   const columns = ["#Requests", "#Share"];
   return [
@@ -125,22 +128,21 @@ function busiestParts({ requests: total, keys, users, clients }) {
       : hiddenPart("Busiest keys", "values"),
     part("Busiest clients", ["Client", ...columns], clients.map(clientRow)),
     users
-      ? part("Busiest users", ["User", ...columns], users.map(targetRow))
+      ? users.length > 0 && part("Busiest users", ["User", ...columns], users.map(targetRow))
       : hiddenPart("Busiest users", "users:read"),
   ];
 }
 
 /** @param {Load} load */
 function slowCallsPart({ slow_calls }) {
-  const row = (/** @type {SlowCall} */ call) => [
-    [call.command, hint(formatTime(call.at_ms))],
-    describeTarget(call, ""),
-    [describeClient(call.client, call.client.address), hint(`at node ${call.node}`)],
-    formatLatency(call.duration_us),
-  ];
-  const shown = part("Slowest calls", ["Call", "Key or user", "Client", "#Took"], slow_calls.map(row));
-  shown.classList.add("wide");
-  return shown;
+  const row = (/** @type {SlowCall} */ call) => {
+    const client = `${nameClient(call.client, call.client.address)} at node ${call.node}`;
+    return [
+      [element("b", {}, call.command), " ", describeTarget(call, formatTime(call.at_ms), client)],
+      formatLatency(call.duration_us),
+    ];
+  };
+  return part("Slowest calls", ["Call", "#Took"], slow_calls.map(row));
 }
 
 /** @param {Load} load */
@@ -152,7 +154,7 @@ function describeLoad(load) {
   return [
     gaps.length > 0 && element("p.warning.wide", {}, gaps.join(" ")),
     load.requests > 0
-      ? [busiestParts(load), shardsPart(load), slowCallsPart(load)]
+      ? [busiestParts(load), slowCallsPart(load), shardsPart(load)]
       : hint("No request was counted."),
   ];
 }
