@@ -23,6 +23,7 @@
 //! | `group` | one replica: its members, checkpoints, and the requests of its peers |
 //! | `propose`, `entry_sink` | the queue of proposals, and the task that turns them and the steps into entries |
 //! | `admission` | which commands a disk that is almost full still takes |
+//! | `memory_limit` | how many values a node may hold |
 //! | `overlap` | how a busy leader works while its entry is on its way |
 //! | `read` | barriers, and how stale a follower is |
 //! | `time` | clocks, and the log time that they give |
@@ -62,6 +63,7 @@ mod hand_over;
 mod health;
 pub mod limits;
 mod local_node;
+mod memory_limit;
 mod node;
 mod openraft;
 #[cfg(feature = "simulation")]
@@ -96,6 +98,8 @@ pub use group::receive::ReceiveError;
 pub use group::status::{GroupStatus, ReplicaRole};
 pub use health::{HealthFinding, Sickness};
 pub use local_node::NodeOptions;
+#[doc(hidden)]
+pub use memory_limit::NodeMemoryLimit;
 pub use node::Node;
 pub use propose::proposer::ProposerStats;
 pub use propose::replies::PendingReplies;

@@ -1,6 +1,6 @@
 //! What the request of an operator would do, or why it is refused. All functions are pure.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use switchboard_engine::ReplicaMove;
 use switchboard_raft::NodeId;
@@ -8,79 +8,34 @@ use switchboard_raft::NodeId;
 use crate::{
     error::PlacementError,
     layout::ReplicaLayout,
-    limits::REPLICAS_PER_SHARD,
     planner::{plan_round, plan_rounds},
     view::PlacementView,
 };
 
-pub struct RebalancePlan {
-    pub rounds: Vec<Vec<ReplicaMove>>,
-    /// Why the cluster will not be even afterwards, one sentence each.
-    pub obstacles: Vec<String>,
-    /// By how much to multiply the shards, so that each node gets a replica and can lead one. `None` if
-    /// each node gets a replica as it is.
-    pub split_factor: Option<u32>,
-}
-
-#[must_use]
-pub fn plan_rebalance(mut view: PlacementView, is_forced: bool) -> RebalancePlan {
-    view.intent.is_rebalancing = true;
-    view.intent.is_rebalance_forced = is_forced;
-    let (rounds, end) = plan_rounds(&view);
-    let mut obstacles = explain_unfit_targets(&end);
-    obstacles.extend(plan_round(&end).obstacles.iter().map(ToString::to_string));
-    RebalancePlan { rounds, obstacles, split_factor: find_split_factor(&view) }
-}
-
-/// Names the nodes that would get further replicas, if they were sound and had room.
-fn explain_unfit_targets(end: &PlacementView) -> Vec<String> {
-    let mut ideal = end.clone();
-    ideal.intent.is_rebalance_forced = true;
-    for node in ideal.nodes.values_mut() {
-        node.fault = None;
-        node.is_lost = false;
-    }
-    let (blocked, _) = plan_rounds(&ideal);
-    let layout = ReplicaLayout::new(end);
-    let explain = |ReplicaMove { shard, to, .. }| {
-        let text = match end.fault(to) {
-            Some(fault) => format!("{}, so it cannot take its replicas", fault.describe(to)),
-            None => PlacementError::NoRoom(layout.find_shortage(shard, to)?).to_string(),
-        };
-        Some((to, text))
-    };
-    let by_node = BTreeMap::from_iter(blocked.into_iter().flatten().filter_map(explain));
-    by_node.into_values().collect()
-}
-
-/// A failed node does not count, because the idle node may be its replacement.
-fn find_split_factor(view: &PlacementView) -> Option<u32> {
-    let shards = view.shards.len();
-    let usable = view.nodes.values().filter(|it| it.keeps_replicas() && it.fault.is_none()).count();
-    let has_idle_node = shards > 0 && usable > shards * REPLICAS_PER_SHARD;
-    has_idle_node.then(|| usable.div_ceil(shards).next_power_of_two() as u32)
-}
-
-/// Plans the moves that empty a node. Fails if one of its replicas has nowhere to go. A shard without a
-/// majority is left out, so that it holds up no other.
+/// Plans the moves that empty some nodes. Fails if one of their replicas has nowhere to go. A shard
+/// without a majority is left out, so that it holds up no other.
 pub fn plan_drain(
     mut view: PlacementView,
-    drained: NodeId,
+    drained: &BTreeSet<NodeId>,
     is_forced: bool,
 ) -> Result<Vec<ReplicaMove>, PlacementError> {
-    view.nodes.entry(drained).or_default().is_draining = true;
+    for node in drained {
+        view.nodes.entry(*node).or_default().is_draining = true;
+    }
     view.intent.is_rebalancing = false;
-    view.intent.forced_drains.extend(is_forced.then_some(drained));
+    if is_forced {
+        view.intent.forced_drains.extend(drained);
+    }
     let (rounds, end) = plan_rounds(&view);
     for obstacle in plan_round(&end).obstacles {
         if let PlacementError::CannotLeave { node, cause, .. } = &obstacle
-            && *node == drained
+            && drained.contains(node)
             && !matches!(**cause, PlacementError::NoMajority)
         {
             return Err(obstacle);
         }
     }
-    Ok(rounds.into_iter().flatten().filter(|moved| moved.from == drained).collect())
+    Ok(rounds.into_iter().flatten().filter(|moved| drained.contains(&moved.from)).collect())
 }
 
 /// Refuses moves that would leave a shard without a majority that answers.

@@ -1,6 +1,6 @@
 //! The loop at the leader of the meta group, and the requests that change what it aims for.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::future::{join, join_all};
 use parking_lot::Mutex;
@@ -263,30 +263,40 @@ impl Controller {
         self.change_intent(|intent| intent.is_rebalancing = false).await
     }
 
-    pub async fn begin_drain(&self, node: NodeId, is_forced: bool) -> Result<(), PlacementError> {
-        checks::plan_drain(self.observe().await, node, is_forced)?;
-        self.change_intent(|it| it.forced_drains.extend(is_forced.then_some(node))).await?;
-        self.set_node_state(node, NodeState::Draining).await
+    /// Marks all nodes in one entry, so that none of them gets a replica of another.
+    pub async fn begin_drain(
+        &self,
+        nodes: &BTreeSet<NodeId>,
+        is_forced: bool,
+    ) -> Result<(), PlacementError> {
+        checks::plan_drain(self.observe().await, nodes, is_forced)?;
+        if is_forced {
+            self.change_intent(|intent| intent.forced_drains.extend(nodes)).await?;
+        }
+        self.set_node_states(nodes, NodeState::Draining).await
     }
 
-    pub async fn end_drain(&self, node: NodeId) -> Result<(), PlacementError> {
-        self.set_node_state(node, NodeState::Active).await
+    pub async fn end_drain(&self, nodes: &BTreeSet<NodeId>) -> Result<(), PlacementError> {
+        self.set_node_states(nodes, NodeState::Active).await
     }
 
     /// The node must have no replicas.
     pub async fn remove_node(&self, node: NodeId) -> Result<(), PlacementError> {
         meta_voters::remove_voter(&self.node, node).await?;
-        self.set_node_state(node, NodeState::Removed).await
+        self.set_node_states(&[node].into(), NodeState::Removed).await
     }
 
-    async fn set_node_state(
+    async fn set_node_states(
         &self,
-        node_id: NodeId,
+        nodes: &BTreeSet<NodeId>,
         state: NodeState,
     ) -> Result<(), PlacementError> {
-        let zone = self.read_meta(|meta| meta.placement().role(node_id).zone);
-        let command = Command::SetNodeState(SetNodeState { node_id, state, zone });
-        commit(self.node.meta(), vec![command]).await
+        let mut commands = Vec::new();
+        for &node_id in nodes {
+            let zone = self.read_meta(|meta| meta.placement().role(node_id).zone);
+            commands.push(Command::SetNodeState(SetNodeState { node_id, state, zone }));
+        }
+        commit(self.node.meta(), commands).await
     }
 
     /// Also ends a rebalance, and the spreading of the shard over zones. Both would begin the move again.

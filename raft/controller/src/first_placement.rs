@@ -2,14 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use switchboard_raft::NodeId;
+use switchboard_raft::{NodeId, NodeMemoryLimit};
 
 use crate::{
-    layout::ReplicaLayout,
-    limits::REPLICAS_PER_SHARD,
-    meta_voters::choose_first_voters,
-    planner::plan_rounds,
-    view::{PlacementNode, PlacementShard, PlacementView},
+    layout::ReplicaLayout, limits::REPLICAS_PER_SHARD, meta_voters::choose_first_voters,
+    planner::plan_rounds, view::PlacementView,
 };
 
 pub struct FirstPlacement {
@@ -18,25 +15,32 @@ pub struct FirstPlacement {
     pub meta_voters: Vec<NodeId>,
 }
 
-/// `zones` has each node with its zone, which is empty if unknown.
+/// `zones` has each node with its zone, which is empty if unknown. `value_bytes` has each shard with the
+/// memory of its values. The nodes do not run yet, so they count as equally large.
 pub fn plan_first_placement(
     zones: &BTreeMap<NodeId, String>,
-    shards: impl Iterator<Item = u32>,
+    value_bytes: &BTreeMap<u32, u64>,
 ) -> FirstPlacement {
     let mut view = PlacementView::default();
     for (id, zone) in zones {
-        view.nodes.insert(*id, PlacementNode { zone: zone.clone(), ..PlacementNode::default() });
+        view.add_node(*id, zone.clone(), NodeMemoryLimit::fixed(u64::MAX));
     }
-    view.shards.extend(shards.map(|shard| (shard, PlacementShard::default())));
+    for (shard, bytes) in value_bytes {
+        view.add_shard(*shard, Vec::new(), *bytes);
+    }
 
     let mut layout = ReplicaLayout::new(&view);
-    let mut placed = view.clone();
-    for (shard, placement) in &mut placed.shards {
+    let mut shards = Vec::from_iter(value_bytes.keys().copied());
+    layout.sort_heaviest_first(&mut shards);
+    for shard in shards {
         for _ in 0..REPLICAS_PER_SHARD {
-            if let Ok(copy) = layout.choose_target(*shard, 0, false) {
+            if let Ok(copy) = layout.choose_target(shard, 0, false) {
                 layout.add_move(copy);
             }
         }
+    }
+    let mut placed = view.clone();
+    for (shard, placement) in &mut placed.shards {
         placement.replicas = layout.nodes_of(*shard).to_vec();
     }
     placed.intent.is_rebalancing = true;
@@ -55,7 +59,7 @@ mod tests {
 
     fn place(zones: &[&str], shards: u32) -> FirstPlacement {
         let zones = (1..).zip(zones.iter().map(|zone| (*zone).to_owned())).collect();
-        plan_first_placement(&zones, 0..shards)
+        plan_first_placement(&zones, &(0..shards).map(|shard| (shard, 0)).collect())
     }
 
     fn count_replicas(placement: &FirstPlacement, node: NodeId) -> usize {
@@ -73,6 +77,15 @@ mod tests {
                 assert!([16 * copies / nodes, (16 * copies).div_ceil(nodes)].contains(&share));
             }
         }
+    }
+
+    #[test]
+    fn a_large_shard_gets_nodes_of_its_own() {
+        let zones = (1..=6).map(|node| (node, String::new())).collect();
+        let mut value_bytes = BTreeMap::from_iter((0..8).map(|shard| (shard, 5 << 20)));
+        value_bytes.insert(5, 60 << 20);
+        let placement = plan_first_placement(&zones, &value_bytes);
+        assert!(placement.replicas[&5].iter().all(|node| count_replicas(&placement, *node) == 1));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use futures::future::BoxFuture;
-use switchboard_raft::NodeId;
+use switchboard_raft::{NodeId, NodeMemoryLimit};
 
 use crate::{
     forecast::ReplacementForecast,
@@ -16,6 +16,8 @@ use crate::{
 pub struct NodeReport {
     pub fault: Option<NodeFault>,
     pub limits: ResourceBytes,
+    /// How the limit for values depends on the number of replicas. `None` if it is unknown.
+    pub value_limit: Option<NodeMemoryLimit>,
     /// The size of each replica on the node, by shard.
     pub replicas: BTreeMap<u32, ResourceBytes>,
 }

@@ -12,7 +12,9 @@
 //! | `observer`, `view` | what is, and what has been asked for |
 //! | `decision` | the next steps, as a pure function of the view |
 //! | `planner`, `layout` | which replica goes where |
-//! | `first_placement` | the same for a cluster that is restored |
+//! | `scale`, `balancer` | how full each node is, and the moves that relieve the fullest |
+//! | `rebalance`, `room` | what a rebalance would gain, and what else would help |
+//! | `first_placement` | which replica goes where in a cluster that is restored |
 //! | `forecast` | when the replicas of a silent node will be replaced |
 //! | `checks` | what a request would do, and why it is refused |
 //! | `mover` | the record of one move, and whether the move has stalled |
@@ -25,6 +27,7 @@
 #![forbid(unsafe_code)]
 #![allow(missing_docs, reason = "no stable API, and many names say all")]
 
+mod balancer;
 pub mod checks;
 mod controller;
 mod decision;
@@ -40,6 +43,9 @@ mod mover;
 mod observer;
 mod planner;
 pub mod planted_bugs;
+mod rebalance;
+mod room;
+mod scale;
 #[cfg(test)]
 mod test_views;
 mod view;
@@ -55,6 +61,7 @@ pub use self::{
     forecast::ReplacementForecast,
     host::{ControllerHost, NodeReport},
     move_steps::{MoveStepReport, MoveStepRequest, take_move_step},
+    rebalance::{RebalancePlan, RoomChange, SplitAdvice, plan_rebalance},
     view::{NodeFault, PlacementView, ResourceBytes, find_majority_zone},
 };
 

@@ -17,6 +17,11 @@ pub const BRIEF_FAULT_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of voters in the meta group. The other nodes are learners.
 pub const META_VOTERS_MAX: usize = 5;
 
+// Plans
+
+/// A smaller shard counts as this large. So an empty cluster is spread by the sizes of its nodes.
+pub(crate) const COUNTED_SHARD_BYTES_MIN: u64 = 1 << 20;
+
 // Moves
 
 /// How often the controller decides, and checks each move.

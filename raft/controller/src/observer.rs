@@ -116,6 +116,7 @@ impl NodeObserver {
         let shards = (0..meta.shards()).filter_map(|it| Some((it, self.describe_shard(meta, it)?)));
         let mut view = PlacementView {
             version: meta.placement().version(),
+            ignores_sizes: false,
             intent,
             nodes: nodes.collect(),
             shards: shards.collect(),
@@ -154,6 +155,7 @@ impl NodeObserver {
                 && observation.is_some_and(sheds_replica),
             is_lost: false,
             limits: report.map(|report| report.limits).unwrap_or_default(),
+            value_limit: report.and_then(|report| report.value_limit),
         }
     }
 

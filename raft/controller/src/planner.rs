@@ -1,9 +1,9 @@
 //! Plans which replicas move, as a pure function of the view.
 //!
 //! The goals, in this order: no copy is missing; draining nodes are empty; full nodes have room; no copy is
-//! surplus; the replicas of a shard are in as many zones as possible; all nodes have the same number of
-//! replicas. Each move improves one goal and harms no earlier one, so planning terminates. A round has at
-//! most one move for each shard.
+//! surplus; the replicas of a shard are in as many zones as possible; all nodes are equally full. Each move
+//! improves one goal and harms no earlier one, so planning terminates. A round has at most one move for
+//! each shard.
 
 #[cfg(test)]
 mod tests;
@@ -17,6 +17,7 @@ use switchboard_engine::ReplicaMove;
 use switchboard_raft::NodeId;
 
 use crate::{
+    balancer::Balancer,
     error::PlacementError,
     layout::ReplicaLayout,
     limits::REPLICAS_PER_SHARD,
@@ -58,7 +59,7 @@ pub(crate) fn plan_round(view: &PlacementView) -> MoveRound {
     planner
         .spread_over_zones(|shard| is_balancing || view.intent.shards_to_spread.contains(&shard));
     if is_balancing {
-        planner.balance_counts();
+        planner.balance_loads();
     }
     planner.round
 }
@@ -115,9 +116,10 @@ impl RoundPlanner<'_> {
         self.round.moves.push(moved);
     }
 
-    fn list_movable_shards(&self) -> Vec<u32> {
-        let has_majority = |shard: &u32| self.view.has_majority(self.layout.nodes_of(*shard));
-        self.unplanned.iter().copied().filter(has_majority).collect()
+    /// Those of the selected shards that can begin a move.
+    fn list_movable_shards(&self, is_selected: impl Fn(u32) -> bool) -> Vec<u32> {
+        let has_majority = |shard| self.view.has_majority(self.layout.nodes_of(shard));
+        self.unplanned.iter().copied().filter(|it| is_selected(*it) && has_majority(*it)).collect()
     }
 
     /// The replicas that may move for the sake of zones or balance. While a shard has a failed replica,
@@ -138,20 +140,22 @@ impl RoundPlanner<'_> {
     }
 
     fn empty_node(&mut self, node: NodeId) {
+        let mut shards = Vec::from_iter(self.view.shards_on(node).map(|(shard, _)| *shard));
+        shards.retain(|shard| self.unplanned.contains(shard));
+        // The light shards then fill the gaps that the heavy ones leave.
+        self.layout.sort_heaviest_first(&mut shards);
         let mut stuck = BTreeMap::new();
-        for (shard, _) in self.view.shards_on(node) {
-            if !self.unplanned.contains(shard) {
-                continue;
-            }
-            match self.plan_departure(*shard, node) {
+        for shard in shards {
+            match self.plan_departure(shard, node) {
                 Ok(moved) => self.add_move(moved),
                 Err(cause) => {
                     let (_, shards) = stuck.entry(cause.reason()).or_insert((cause, Vec::new()));
-                    shards.push(*shard);
+                    shards.push(shard);
                 }
             }
         }
-        for (cause, shards) in stuck.into_values() {
+        for (cause, mut shards) in stuck.into_values() {
+            shards.sort_unstable();
             let shards = list_ids("shard", shards.iter());
             let cause = Box::new(cause);
             self.round.obstacles.push(PlacementError::CannotLeave { node, shards, cause });
@@ -192,10 +196,11 @@ impl RoundPlanner<'_> {
             return;
         }
         let copies_min = if is_requested { 1 } else { REPLICAS_PER_SHARD - 1 };
-        for shard in self.list_movable_shards() {
-            if (copies_min..wanted).contains(&self.layout.nodes_of(shard).len())
-                && let Ok(moved) = self.layout.choose_target(shard, 0, self.is_forced)
-            {
+        let lacks_copy = |shard| (copies_min..wanted).contains(&self.layout.nodes_of(shard).len());
+        let mut shards = self.list_movable_shards(lacks_copy);
+        self.layout.sort_heaviest_first(&mut shards);
+        for shard in shards {
+            if let Ok(moved) = self.layout.choose_target(shard, 0, self.is_forced) {
                 self.add_move(moved);
             }
         }
@@ -248,13 +253,16 @@ impl RoundPlanner<'_> {
 
     /// Prefers the move that gives most zones, and then the one from the fullest node.
     fn choose_best(&self, moves: impl Iterator<Item = ReplicaMove>) -> Option<ReplicaMove> {
-        moves.max_by_key(|it| {
-            (self.layout.count_gained_zones(*it), self.layout.replica_count(it.from))
+        moves.max_by(|a, b| {
+            let by_zones =
+                self.layout.count_gained_zones(*a).cmp(&self.layout.count_gained_zones(*b));
+            by_zones.then(self.layout.load(a.from).total_cmp(&self.layout.load(b.from)))
         })
     }
 
     fn remove_surplus_copies(&mut self) {
-        for shard in self.list_movable_shards() {
+        let has_many_copies = |shard| self.layout.nodes_of(shard).len() > REPLICAS_PER_SHARD;
+        for shard in self.list_movable_shards(has_many_copies) {
             let sources = self.list_sources(shard).into_iter();
             let removals = sources.map(|from| ReplicaMove { shard, from, to: 0 });
             if let Some(removal) = self.choose_best(removals.filter(|it| self.is_surplus(*it))) {
@@ -264,7 +272,10 @@ impl RoundPlanner<'_> {
     }
 
     fn spread_over_zones(&mut self, is_selected: impl Fn(u32) -> bool) {
-        for shard in self.list_movable_shards().into_iter().filter(|shard| is_selected(*shard)) {
+        let mut shards = self
+            .list_movable_shards(|shard| is_selected(shard) && self.layout.may_gain_zone(shard));
+        self.layout.sort_heaviest_first(&mut shards);
+        for shard in shards {
             let find_move = |from| self.layout.choose_target(shard, from, self.is_forced).ok();
             let best = self.choose_best(self.list_sources(shard).into_iter().filter_map(find_move));
             if let Some(moved) = best.filter(|it| self.layout.count_gained_zones(*it) > 0) {
@@ -273,36 +284,17 @@ impl RoundPlanner<'_> {
         }
     }
 
-    /// The loop terminates, because each move reduces the sum of the squared replica counts.
-    fn balance_counts(&mut self) {
-        let mut movable = self.list_movable_shards();
-        while let Some(moved) = self.find_balancing_move(&movable) {
-            movable.retain(|shard| *shard != moved.shard);
-            self.add_move(moved);
+    fn balance_loads(&mut self) {
+        let mut replicas = Vec::new();
+        for shard in self.list_movable_shards(|_| true) {
+            let sources = self.list_sources(shard).into_iter();
+            let keeping = sources.filter(|node| self.view.keeps_replicas(*node));
+            replicas.extend(keeping.map(|node| (shard, node)));
         }
-    }
-
-    /// Finds a move between the nodes whose replica counts differ most.
-    fn find_balancing_move(&self, shards: &[u32]) -> Option<ReplicaMove> {
-        let sources = || self.view.nodes.keys().copied().filter(|it| self.view.keeps_replicas(*it));
-        let targets = || sources().filter(|node| self.view.is_sound(*node));
-        let pairs = sources().flat_map(|from| targets().map(move |to| (from, to)));
-        let difference = |(from, to): &(NodeId, NodeId)| {
-            self.layout.replica_count(*from).saturating_sub(self.layout.replica_count(*to))
-        };
-        let mut pairs = Vec::from_iter(pairs.filter(|pair| difference(pair) > 1));
-        pairs.sort_by_key(|pair| Reverse(difference(pair)));
-        pairs.into_iter().find_map(|(from, to)| {
-            let mut moves = shards.iter().map(|&shard| ReplicaMove { shard, from, to });
-            moves.find(|moved| self.can_balance_by(*moved))
-        })
-    }
-
-    fn can_balance_by(&self, moved: ReplicaMove) -> bool {
-        let ReplicaMove { shard, from, to } = moved;
-        !self.layout.nodes_of(shard).contains(&to)
-            && self.list_sources(shard).contains(&from)
-            && self.layout.count_gained_zones(moved) >= 0
-            && (self.is_forced || self.layout.find_shortage(shard, to).is_none())
+        let mut balancer = Balancer::new(&self.layout, &replicas, self.is_forced);
+        while let Some(moved) = balancer.find_move(&self.layout) {
+            self.add_move(moved);
+            balancer.record_move(&self.layout, moved);
+        }
     }
 }

@@ -3,10 +3,10 @@
 use std::{collections::BTreeMap, fmt, time::Duration};
 
 use switchboard_engine::{ActiveMove, PlacementIntent, ReplicaMove};
-use switchboard_raft::NodeId;
+use switchboard_raft::{NodeId, NodeMemoryLimit};
 
 use crate::{
-    limits::{BRIEF_FAULT_MAX, REPLICAS_PER_SHARD},
+    limits::{BRIEF_FAULT_MAX, COUNTED_SHARD_BYTES_MIN, REPLICAS_PER_SHARD},
     planted_bugs,
 };
 
@@ -57,6 +57,7 @@ pub(crate) struct PlacementNode {
     /// The node's replicas are replaced without a command. See [`PlacementView::mark_lost_nodes`].
     pub(crate) is_lost: bool,
     pub(crate) limits: ResourceBytes,
+    pub(crate) value_limit: Option<NodeMemoryLimit>,
 }
 
 impl PlacementNode {
@@ -82,15 +83,38 @@ pub(crate) struct PlacementShard {
     pub(crate) size: ResourceBytes,
 }
 
+impl PlacementShard {
+    /// The memory of the shard's values, as plans count it.
+    pub(crate) fn counted_bytes(&self) -> u64 {
+        self.size.values.max(COUNTED_SHARD_BYTES_MIN)
+    }
+}
+
 /// The members and the shards of this cell.
 #[derive(Clone, Debug, Default)]
 pub struct PlacementView {
     pub version: u64,
+    /// Plans count replicas, as the controller of release 0.7.0 does.
+    pub ignores_sizes: bool,
     pub(crate) intent: PlacementIntent,
     pub(crate) nodes: BTreeMap<NodeId, PlacementNode>,
     pub(crate) shards: BTreeMap<u32, PlacementShard>,
     /// The silent nodes, if they are too many to be replaced.
     pub(crate) suspected_partition: Vec<NodeId>,
+}
+
+/// Builds the view of a cluster that does not run.
+impl PlacementView {
+    pub fn add_node(&mut self, id: NodeId, zone: String, value_limit: NodeMemoryLimit) {
+        let limits = ResourceBytes { values: value_limit.bytes_max, ..ResourceBytes::default() };
+        let value_limit = Some(value_limit);
+        self.nodes.insert(id, PlacementNode { zone, limits, value_limit, ..Default::default() });
+    }
+
+    pub fn add_shard(&mut self, shard: u32, replicas: Vec<NodeId>, value_bytes: u64) {
+        let size = ResourceBytes { values: value_bytes, ..ResourceBytes::default() };
+        self.shards.insert(shard, PlacementShard { replicas, size, ..Default::default() });
+    }
 }
 
 impl PlacementView {
@@ -239,6 +263,10 @@ impl ResourceBytes {
             Resource::Memory => self.memory,
             Resource::Disk => self.disk,
         }
+    }
+
+    pub(crate) fn multiply(self, factor: u64) -> Self {
+        self.combine(Self { values: factor, memory: factor, disk: factor }, u64::saturating_mul)
     }
 
     pub(crate) fn combine(self, other: Self, operation: fn(u64, u64) -> u64) -> Self {

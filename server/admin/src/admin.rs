@@ -26,8 +26,8 @@ use crate::{
     history::HistoryKeeper,
     inspection::{
         backup_schedule::backup_event, comparison::ReplicaComparison,
-        mailbox_search::MailboxSearch, probe::Probes, shard_load::watch_shard_load,
-        status::NodeStatuses,
+        mailbox_search::MailboxSearch, probe::Probes, rebalance_advice::watch_memory_alarm,
+        shard_load::watch_shard_load, status::NodeStatuses,
     },
     limits::STATUS_TIMEOUT,
     placement::{
@@ -105,7 +105,9 @@ impl Admin {
         shutdown.spawn(members.clone().follow_membership());
         shutdown.spawn_until_triggered(members.clone().refresh_membership());
         shutdown.spawn_until_triggered(members.clone().keep_cells_connected());
-        shutdown.spawn_until_triggered(controller.run());
+        shutdown.spawn_until_triggered(controller.clone().run());
+        let advice = watch_memory_alarm(node.values.clone(), statuses.clone(), controller);
+        shutdown.spawn_until_triggered(advice);
 
         let shard_load = watch_shard_load(replicas.clone(), node.load.clone(), statuses.clone());
         shutdown.spawn_until_triggered(shard_load);

@@ -5,5 +5,6 @@ pub(crate) mod comparison;
 pub(crate) mod mailbox_search;
 
 pub(crate) mod probe;
+pub(crate) mod rebalance_advice;
 pub(crate) mod shard_load;
 pub(crate) mod status;

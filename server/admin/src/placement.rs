@@ -12,7 +12,7 @@ pub(crate) mod host;
 pub(crate) mod moves;
 pub(crate) mod splits;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use switchboard_api::v1::{self, change_placement_request::Change};
 use switchboard_controller::{Controller, checks};
@@ -107,7 +107,12 @@ impl Placement {
         match change {
             Change::AddNode(request) => self.add_node(request).await,
             Change::RemoveNode(request) => self.remove_node(request.node_id).await,
-            Change::DrainNode(request) => self.drain_node(request).await,
+            Change::DrainNode(v1::DrainNodeRequest { node_id, undo, force, .. }) => {
+                self.drain_nodes(&[node_id].into(), undo, force).await
+            }
+            Change::DrainNodes(v1::DrainNodesRequest { node_ids, undo, force, .. }) => {
+                self.drain_nodes(&BTreeSet::from_iter(node_ids), undo, force).await
+            }
             Change::BeginMoves(request) => self.begin_moves(request).await,
             Change::AbortMove(request) => self.abort_move(request).await,
             Change::BeginSplit(request) => self.begin_split(request).await,
@@ -250,14 +255,37 @@ impl Placement {
         self.controller.remove_node(node_id).await.map_err(errors::from_placement_error)
     }
 
-    /// Marks a node as draining, or as active again. The controller empties draining nodes.
-    async fn drain_node(&self, request: v1::DrainNodeRequest) -> Result<(), Status> {
-        let v1::DrainNodeRequest { node_id, undo, force, .. } = request;
-        self.check_member(node_id)?;
+    /// Asks the leader of the meta group to drain several nodes. Release 0.7.0 does not know this request.
+    pub(crate) async fn request_drains(
+        &self,
+        request: v1::DrainNodesRequest,
+    ) -> Result<u64, Status> {
+        if let Some(leader) = self.statuses.find_old_meta_leader().await {
+            let message = format!(
+                "node {leader} leads the meta group, and its release drains one node at a time: \
+                 upgrade it, or drain the nodes one by one"
+            );
+            return Err(errors::placement_refused("RELEASE_TOO_OLD", message));
+        }
+        self.request_change(Change::DrainNodes(request)).await
+    }
+
+    /// Marks nodes as draining, or as active again. The controller empties draining nodes.
+    async fn drain_nodes(
+        &self,
+        nodes: &BTreeSet<NodeId>,
+        undo: bool,
+        is_forced: bool,
+    ) -> Result<(), Status> {
+        if nodes.is_empty() {
+            let message = "`node_ids` is empty: name at least one node".to_owned();
+            return Err(errors::placement_refused("INVALID", message));
+        }
+        nodes.iter().try_for_each(|node| self.check_member(*node))?;
         let changed = if undo {
-            self.controller.end_drain(node_id).await
+            self.controller.end_drain(nodes).await
         } else {
-            self.controller.begin_drain(node_id, force).await
+            self.controller.begin_drain(nodes, is_forced).await
         };
         changed.map_err(errors::from_placement_error)
     }
@@ -271,8 +299,9 @@ impl Placement {
 
     /// Plans the moves that empty a member. Fails if some of its replicas have nowhere to go.
     pub async fn plan_drain(&self, node_id: NodeId) -> Result<Vec<ReplicaMove>, Status> {
-        let view = self.controller.observe().await;
-        checks::plan_drain(view, node_id, false).map_err(errors::from_placement_error)
+        let mut view = self.controller.observe().await;
+        view.ignores_sizes = self.statuses.find_old_meta_leader().await.is_some();
+        checks::plan_drain(view, &[node_id].into(), false).map_err(errors::from_placement_error)
     }
 
     /// Identifies a node that is to be added, and checks that it can join this cluster.
@@ -316,6 +345,7 @@ fn request_id_of(change: &Change) -> u64 {
         Change::AddNode(request) => request.request_id,
         Change::RemoveNode(request) => request.request_id,
         Change::DrainNode(request) => request.request_id,
+        Change::DrainNodes(request) => request.request_id,
         Change::BeginMoves(request) => request.request_id,
         Change::AbortMove(request) => request.request_id,
         Change::BeginSplit(request) => request.request_id,

@@ -92,7 +92,8 @@ impl ClusterRestore {
         let mut input =
             open().map_err(|source| RestoreError::Directory { path: self.out.clone(), source })?;
         let contents = BackupContents::read(&mut input, |_| {})?;
-        let layout = self.plan_layout(contents.meta.as_ref().ok_or(RestoreError::NotCluster)?);
+        let meta = contents.meta.as_ref().ok_or(RestoreError::NotCluster)?;
+        let layout = self.plan_layout(meta, &contents);
         let restored =
             switchboard_raft::restore_cluster(open, &contents, &layout, generation, save_members)?;
         Ok((restored, contents, layout))
@@ -102,7 +103,7 @@ impl ClusterRestore {
         self.out.join(format!("node-{node_id}"))
     }
 
-    fn plan_layout(&self, meta: &MetaState) -> ClusterLayout {
+    fn plan_layout(&self, meta: &MetaState, contents: &BackupContents) -> ClusterLayout {
         let mut nodes = Vec::new();
         for (&node_id, address) in &self.addresses {
             let given_zone = self.zones.get(&node_id).cloned();
@@ -118,7 +119,9 @@ impl ClusterRestore {
             meta.cells().is_none_or(|map| map.shards[*shard as usize].cell == map.own)
         });
         let groups = BTreeMap::from_iter(own_shards);
-        let placement = plan_first_placement(&zones, groups.keys().copied());
+        let measure = |group| contents.sizes.get(group).map_or(0, |size| size.value_bytes);
+        let value_bytes = groups.iter().map(|(shard, group)| (*shard, measure(group))).collect();
+        let placement = plan_first_placement(&zones, &value_bytes);
         let by_group = placement.replicas.into_iter().map(|(shard, nodes)| (groups[&shard], nodes));
         ClusterLayout { nodes, meta_voters: placement.meta_voters, replicas: by_group.collect() }
     }

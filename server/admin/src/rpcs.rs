@@ -97,8 +97,16 @@ rpc_table! {
     }
     ClusterService::DrainNode for [Operator] {
         serve: {
-            let event = requests::drain_node(&request);
+            let event = requests::drain_nodes(&[request.node_id], request.undo);
             let call = admin.placement.request_change(Change::DrainNode(request));
+            let placement_version = record_call(&admin.history, &caller, event, call).await?;
+            Ok(v1::DrainNodeResponse { placement_version })
+        },
+    }
+    NodeSetService::Drain for [Operator] {
+        serve: {
+            let event = requests::drain_nodes(&request.node_ids, request.undo);
+            let call = admin.placement.request_drains(request);
             let placement_version = record_call(&admin.history, &caller, event, call).await?;
             Ok(v1::DrainNodeResponse { placement_version })
         },

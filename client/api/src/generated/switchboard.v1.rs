@@ -4044,6 +4044,19 @@ pub struct DrainNodeRequest {
     #[prost(fixed64, tag = "4")]
     pub request_id: u64,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DrainNodesRequest {
+    /// At least one.
+    #[prost(uint64, repeated, tag = "1")]
+    pub node_ids: ::prost::alloc::vec::Vec<u64>,
+    /// These fields are as in DrainNodeRequest.
+    #[prost(bool, tag = "2")]
+    pub undo: bool,
+    #[prost(bool, tag = "3")]
+    pub force: bool,
+    #[prost(fixed64, tag = "4")]
+    pub request_id: u64,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DrainNodeResponse {
     #[prost(uint64, tag = "1")]
@@ -4069,9 +4082,19 @@ pub struct PlanRebalanceResponse {
     /// Why the cluster will not be balanced after all these moves, one sentence each.
     #[prost(string, repeated, tag = "4")]
     pub obstacles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Not empty if only a split would give every node a replica: how to split, and what that changes.
+    /// Not empty if only a split would give every node a replica, or the cluster clearly more room: how
+    /// to split, and what that changes.
     #[prost(string, tag = "5")]
     pub split_advice: ::prost::alloc::string::String,
+    /// The memory that the values of all shards together may take, now and after all these moves, if the
+    /// shards keep their proportions. 0: unknown.
+    #[prost(uint64, tag = "6")]
+    pub room_bytes_before: u64,
+    #[prost(uint64, tag = "7")]
+    pub room_bytes_after: u64,
+    /// What the moves gain, and what limits the room then, one sentence each.
+    #[prost(string, repeated, tag = "8")]
+    pub remarks: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ApplyPlanRequest {
@@ -6399,6 +6422,303 @@ pub mod cluster_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "switchboard.v1.ClusterService";
     impl<T> tonic::server::NamedService for ClusterServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated client implementations.
+#[cfg(feature = "grpc")]
+pub mod node_set_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Changes of several store nodes at once. For operators.
+    #[derive(Debug, Clone)]
+    pub struct NodeSetServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl NodeSetServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> NodeSetServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> NodeSetServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            NodeSetServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Like ClusterService.DrainNode, for all of the nodes or for none. No replica moves from one of
+        /// them to another. Fails with RELEASE_TOO_OLD while release 0.7.0 leads the meta group.
+        pub async fn drain(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DrainNodesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DrainNodeResponse>,
+            tonic::Status,
+        > {
+            use crate::rpc::client;
+            let path = "/switchboard.v1.NodeSetService/Drain";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "grpc")]
+pub mod node_set_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with NodeSetServiceServer.
+    #[async_trait]
+    pub trait NodeSetService: std::marker::Send + std::marker::Sync + 'static {
+        /// Like ClusterService.DrainNode, for all of the nodes or for none. No replica moves from one of
+        /// them to another. Fails with RELEASE_TOO_OLD while release 0.7.0 leads the meta group.
+        async fn drain(
+            &self,
+            request: tonic::Request<super::DrainNodesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DrainNodeResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Changes of several store nodes at once. For operators.
+    #[derive(Debug)]
+    pub struct NodeSetServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> NodeSetServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for NodeSetServiceServer<T>
+    where
+        T: NodeSetService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/switchboard.v1.NodeSetService/Drain" => {
+                    #[allow(non_camel_case_types)]
+                    struct DrainSvc<T: NodeSetService>(pub Arc<T>);
+                    impl<
+                        T: NodeSetService,
+                    > tonic::server::UnaryService<super::DrainNodesRequest>
+                    for DrainSvc<T> {
+                        type Response = super::DrainNodeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DrainNodesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as NodeSetService>::drain(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DrainSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for NodeSetServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "switchboard.v1.NodeSetService";
+    impl<T> tonic::server::NamedService for NodeSetServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
@@ -12807,7 +13127,7 @@ pub struct MovesResponse {
 /// Sent to the leader of the meta group.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangePlacementRequest {
-    #[prost(oneof = "change_placement_request::Change", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "change_placement_request::Change", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub change: ::core::option::Option<change_placement_request::Change>,
 }
 /// Nested message and enum types in `ChangePlacementRequest`.
@@ -12828,6 +13148,8 @@ pub mod change_placement_request {
         BeginSplit(super::BeginSplitRequest),
         #[prost(message, tag = "7")]
         AbortSplit(super::AbortSplitRequest),
+        #[prost(message, tag = "8")]
+        DrainNodes(super::DrainNodesRequest),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -16303,6 +16625,9 @@ pub mod methods {
             ListMoves(Single v1::ListMovesRequest) -> Single v1::ListMovesResponse;
             Probe(Single v1::ProbeRequest) -> Single v1::ProbeResponse;
         }
+        NodeSetService {
+            Drain(Single v1::DrainNodesRequest) -> Single v1::DrainNodeResponse;
+        }
         ApiKeyService {
             Create(Single v1::CreateApiKeyRequest) -> Single v1::CreateApiKeyResponse;
             List(Single v1::ListApiKeysRequest) -> Single v1::ListApiKeysResponse;
@@ -16424,6 +16749,7 @@ pub mod methods {
         v1::DevicesResponse,
         v1::DrainNodeRequest,
         v1::DrainNodeResponse,
+        v1::DrainNodesRequest,
         v1::DrainRequest,
         v1::DrainResponse,
         v1::EnqueueRequest,

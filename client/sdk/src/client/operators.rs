@@ -3,7 +3,8 @@
 use switchboard_api::v1::{
     self,
     methods::{
-        ApiKeyService, CellService, ClusterService, HistoryService, LoadService, SplitService,
+        ApiKeyService, CellService, ClusterService, HistoryService, LoadService, NodeSetService,
+        SplitService,
     },
 };
 use switchboard_transport::new_request_number;
@@ -117,6 +118,15 @@ impl Client {
             .call_any_node(ClusterService::DrainNode, AfterFailure, request)
             .await?
             .placement_version)
+    }
+
+    /// Like [`Self::drain_node_with`], for all of several nodes or for none. No replica moves from one
+    /// of them to another.
+    pub async fn drain_nodes(&self, request: v1::DrainNodesRequest) -> Result<u64, Error> {
+        let request = v1::DrainNodesRequest { request_id: or_new(request.request_id), ..request };
+        let response =
+            self.core.call_any_node(NodeSetService::Drain, AfterFailure, request).await?;
+        Ok(response.placement_version)
     }
 
     /// Plans the moves that would balance the cluster. The plan is valid for one placement version.

@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use switchboard_api::v1::{ApplyPlanRequest, BeginSplitRequest, NodeInfo, ReplicaMove};
+use switchboard_api::v1::{
+    ApplyPlanRequest, BeginSplitRequest, DrainNodesRequest, NodeInfo, ReplicaMove,
+};
 use tokio::time::sleep;
 
 use super::links::cut_all_clients_from_node;
@@ -67,7 +69,8 @@ pub(super) async fn drain_node(target: FaultTarget) {
     let operator = &target.world.operator;
     run_command("drain", async {
         add_spare_node(target.world).await?;
-        operator.drain_node(node_id.into(), false).await?;
+        let node_ids = vec![node_id.into()];
+        operator.drain_nodes(DrainNodesRequest { node_ids, ..Default::default() }).await?;
         Ok(())
     })
     .await;

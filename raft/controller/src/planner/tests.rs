@@ -2,7 +2,8 @@ use switchboard_engine::{MoveStep, fs::sim::Random};
 
 use super::*;
 use crate::{
-    checks::{check_room, check_split, check_zones, plan_drain, plan_rebalance},
+    checks::{check_room, check_split, check_zones, plan_drain},
+    rebalance::plan_rebalance,
     test_views::{cluster, moved},
     view::{NodeFault, ResourceBytes},
 };
@@ -22,7 +23,7 @@ fn count_replicas(view: &PlacementView) -> Vec<usize> {
 }
 
 fn drain(view: &PlacementView, node: NodeId) -> Result<Vec<ReplicaMove>, &'static str> {
-    plan_drain(view.clone(), node, false).map_err(|error| error.reason())
+    plan_drain(view.clone(), &[node].into(), false).map_err(|error| error.reason())
 }
 
 #[test]
@@ -101,7 +102,7 @@ fn a_node_gets_only_the_replicas_for_which_it_has_room() {
         assert_eq!(drain(&view, 1), Err("NO_ROOM"));
         assert!(check_room(&view, &[moved(0, 1, 4)]).is_ok());
         assert!(check_room(&view, &[moved(0, 1, 4), moved(1, 1, 4)]).is_err());
-        assert_eq!(plan_drain(view.clone(), 1, true).unwrap().len(), 4);
+        assert_eq!(plan_drain(view.clone(), &[1].into(), true).unwrap().len(), 4);
         assert_eq!(plan_rebalance(view, true).rounds.concat().len(), 3);
     }
 }
@@ -111,7 +112,7 @@ fn a_forced_drain_still_prefers_a_node_with_room() {
     let mut view = cluster(&[""; 5], 1, &[1, 2, 3]);
     view.shard(0).size.disk = 100;
     view.node(4).limits.disk = 50;
-    assert_eq!(plan_drain(view, 1, true).unwrap(), [moved(0, 1, 5)]);
+    assert_eq!(plan_drain(view, &[1].into(), true).unwrap(), [moved(0, 1, 5)]);
 }
 
 #[test]
@@ -150,7 +151,7 @@ fn a_zone_gets_no_majority_that_can_be_avoided() {
     assert!(check_zones(&view, &[moved(0, 3, 4)]).is_err());
     view.silence(5, 1);
     assert_eq!(drain(&view, 3), Err("ZONE_MAJORITY"));
-    assert_eq!(plan_drain(view.clone(), 3, true).unwrap(), [moved(0, 3, 4)]);
+    assert_eq!(plan_drain(view.clone(), &[3].into(), true).unwrap(), [moved(0, 3, 4)]);
     view.nodes.remove(&5);
     assert_eq!(drain(&view, 3), Ok(vec![moved(0, 3, 4)]));
 }
@@ -179,11 +180,11 @@ fn current_moves_count_as_done() {
 fn a_split_is_advised_only_if_a_sound_node_would_stay_empty() {
     for (nodes, shards, factor) in [(3, 1, None), (5, 1, Some(8)), (6, 2, None), (7, 2, Some(4))] {
         let view = cluster(&vec![""; nodes], shards, &[1, 2, 3]);
-        assert_eq!(plan_rebalance(view, false).split_factor, factor);
+        assert_eq!(plan_rebalance(view, false).split.map(|it| it.factor), factor);
     }
     let mut view = cluster(&[""; 4], 1, &[1, 2, 3]);
     view.silence(1, 1);
-    assert_eq!(plan_rebalance(view, false).split_factor, None);
+    assert_eq!(plan_rebalance(view, false).split, None);
 }
 
 fn random_cluster(random: &mut Random) -> PlacementView {

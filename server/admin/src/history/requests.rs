@@ -19,9 +19,9 @@ pub(crate) fn remove_node(request: &v1::RemoveNodeRequest) -> NewEvent {
     EventKind::Member.event(format!("remove node {}", request.node_id))
 }
 
-pub(crate) fn drain_node(request: &v1::DrainNodeRequest) -> NewEvent {
-    let action = if request.undo { "stop draining" } else { "drain" };
-    EventKind::Member.event(format!("{action} node {}", request.node_id))
+pub(crate) fn drain_nodes(nodes: &[u64], undo: bool) -> NewEvent {
+    let action = if undo { "stop draining" } else { "drain" };
+    EventKind::Member.event(format!("{action} {}", list_ids("node", nodes.iter())))
 }
 
 pub(crate) fn transfer_leader(request: &v1::TransferLeaderRequest) -> NewEvent {

@@ -16,7 +16,8 @@ use parking_lot::Mutex;
 use switchboard_api::v1::{
     self, CatchUpStatus, catch_up_status::Phase, list_nodes_response, list_shards_response as list,
 };
-use switchboard_engine::{NodeInfo, NodeState, ShardRange};
+use switchboard_controller::RoomChange;
+use switchboard_engine::{FormatFeature, NodeInfo, NodeState, ShardRange};
 use switchboard_node::{
     ClusterHistory, EventKind, Forwarder, Leaders, NodeHealth, NodeValues, PeerNodes, Replicas,
     StoreNode, describe_alarm, estimate_memory, hex, node_infos,
@@ -32,6 +33,8 @@ use crate::limits;
 
 /// The name of the alarm that a shard has fewer replicas than the nodes allow.
 pub const COPIES_ALARM: &str = "copies";
+/// The name of the alarm that values are near a memory limit, or that a node is short of memory.
+pub(super) const MEMORY_ALARM: &str = "memory";
 
 /// Returns the dates of the certificate that a port serves now.
 type CertificateSource = Box<dyn Fn() -> Option<CertificateDates> + Send + Sync>;
@@ -53,6 +56,8 @@ pub struct NodeStatuses {
     has_single_setting: AtomicBool,
     /// The number of shards that would suit the load; 0 if the present one does.
     split_advice: AtomicU32,
+    /// What a rebalance would gain. Known only while the alarm on memory stands.
+    rebalance_gain: Mutex<Option<RoomChange>>,
     /// What the controller cannot do. Empty unless this node leads the meta group.
     placement_obstacles: Mutex<Vec<String>>,
     /// When the controller replaces the silent nodes. Empty unless this node leads the meta group.
@@ -75,6 +80,7 @@ impl NodeStatuses {
             started_at: node.started_at,
             has_single_setting: AtomicBool::new(false),
             split_advice: AtomicU32::new(0),
+            rebalance_gain: Mutex::default(),
             placement_obstacles: Mutex::default(),
             replacements: Mutex::default(),
         })
@@ -87,6 +93,10 @@ impl NodeStatuses {
 
     pub(super) fn set_split_advice(&self, shards: Option<u32>) {
         self.split_advice.store(shards.unwrap_or(0), Ordering::Relaxed);
+    }
+
+    pub(super) fn set_rebalance_gain(&self, gain: Option<RoomChange>) {
+        *self.rebalance_gain.lock() = gain;
     }
 
     pub(crate) fn set_placement_obstacles(&self, obstacles: Vec<String>) {
@@ -166,7 +176,7 @@ impl NodeStatuses {
         let alarms = self.alarms();
         let certificates = self.certificates();
         let means_refusals = |name: &&str| match *name {
-            "memory" => self.values.refuses_for_memory(),
+            MEMORY_ALARM => self.values.refuses_for_memory(),
             "certificate" => certificates.iter().any(|it| it.has_expired(unix_seconds())),
             "cell" => self.replicas.explain_idle_cell().is_some(),
             "claimed" => self.health.is_restored_beside_cluster(),
@@ -214,7 +224,7 @@ impl NodeStatuses {
         let mut alarms = self.peers.alarms();
         alarms.extend(self.replicas.raft().health().iter().filter_map(describe_alarm));
         alarms.extend(self.replicas.explain_idle_cell().map(|text| ("cell", text)));
-        alarms.extend(self.values.memory_alarms());
+        alarms.extend(self.list_memory_alarms());
         alarms.extend(self.health.ports.explain_full().map(|text| (CONNECTIONS_ALARM, text)));
         let expiry = explain_nearest_expiry(&self.certificates(), unix_seconds());
         alarms.extend(expiry.map(|text| ("certificate", text)));
@@ -271,6 +281,16 @@ impl NodeStatuses {
                         store's date: synchronise all of them with a time server, and finish \
                         `switchboard cluster upgrade`";
             alarms.push(("clock", text.to_owned()));
+        }
+        alarms
+    }
+
+    fn list_memory_alarms(&self) -> Vec<(&'static str, String)> {
+        let mut alarms = Vec::from_iter(self.values.memory_alarms());
+        if let Some(gain) = *self.rebalance_gain.lock()
+            && let Some((_, text)) = alarms.iter_mut().find(|(name, _)| *name == MEMORY_ALARM)
+        {
+            *text = format!("{text}. With `switchboard shard rebalance`, {gain}");
         }
         alarms
     }
@@ -360,6 +380,15 @@ impl NodeStatuses {
     pub async fn poll_status(&self, node: NodeId) -> Option<v1::StatusResponse> {
         let status = self.ask_status(node);
         tokio::time::timeout(limits::STATUS_TIMEOUT, status).await.ok()?.ok()
+    }
+
+    /// The leader of the meta group, if it runs release 0.7.0. Its controller counts replicas, and
+    /// drains one node at a time.
+    pub(crate) async fn find_old_meta_leader(&self) -> Option<NodeId> {
+        let leader = self.replicas.meta().leader()?;
+        let status = self.poll_status(leader).await?;
+        // That release is the last one that cannot read this feature's format.
+        (!FormatFeature::CallMarks.is_in(status.format_newest)).then_some(leader)
     }
 
     /// Lists every shard, with the status reported by each node that hosts one of its replicas.

@@ -13,7 +13,7 @@ use switchboard_engine::{CommandStatus, FormatFeature, MoveStep, ReplicaMove};
 use switchboard_node::{
     ClusterHistory, EventKind, Forwarder, Leaders, PeerNodes, Replicas, StoreNode,
 };
-use switchboard_raft::NodeId;
+use switchboard_raft::{NodeId, NodeMemoryLimit};
 use tonic::Status;
 
 use crate::{
@@ -116,8 +116,11 @@ fn node_report(status: &v1::StatusResponse) -> NodeReport {
     } else {
         status.disk_almost_full.then_some(NodeFault::DiskFull).or(sickness)
     };
+    let machine_bytes = Some(status.memory_total_bytes).filter(|bytes| *bytes > 0);
+    let value_bytes_max = Some(status.node_value_bytes_max).filter(|bytes| *bytes > 0);
     NodeReport {
         fault,
+        value_limit: value_bytes_max.map(|bytes| NodeMemoryLimit::new(machine_bytes, bytes)),
         limits: ResourceBytes {
             values: status.node_value_bytes_max,
             memory: status.memory_total_bytes,

@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 
 use switchboard_api::v1;
 use switchboard_controller::{
-    MoveStepReport, PlacementView,
-    checks::{self, RebalancePlan},
+    MoveStepReport, PlacementView, RebalancePlan, SplitAdvice, checks, plan_rebalance,
 };
 use switchboard_engine::{ActiveMove, BeginMoves, Command, CommandStatus, ReplicaMove, Reply};
 use switchboard_node::{StreamSender, end_with_shutdown_error};
@@ -188,16 +187,25 @@ impl Placement {
         is_forced: bool,
     ) -> Result<v1::PlanRebalanceResponse, Status> {
         self.read_points.catch_up_with_leader(self.replicas.meta()).await?;
-        let view = self.controller.observe().await;
+        let (mut view, old_leader) =
+            tokio::join!(self.controller.observe(), self.statuses.find_old_meta_leader());
+        // The leader makes the moves by its own rules.
+        view.ignores_sizes = old_leader.is_some();
         let placement_version = view.version;
         // With thousands of shards, the plan takes too long for an event loop.
-        let planned = spawn_blocking(move || checks::plan_rebalance(view, is_forced)).await;
-        let RebalancePlan { rounds, obstacles, split_factor } =
+        let planned = spawn_blocking(move || plan_rebalance(view, is_forced)).await;
+        let RebalancePlan { rounds, obstacles, room, mut remarks, split } =
             planned.map_err(|error| errors::internal(error.to_string()))?;
+        remarks.extend(old_leader.map(|leader| {
+            format!(
+                "node {leader} leads the meta group, and its release counts replicas instead of their \
+                 sizes: upgrade it first if the nodes or the shards differ in size"
+            )
+        }));
         let mut rounds =
             rounds.into_iter().map(|round| round.into_iter().map(replica_move_message));
-        let split_advice = match split_factor {
-            Some(factor) => self.advise_split(factor).await,
+        let split_advice = match split {
+            Some(split) => self.advise_split(split).await,
             None => String::new(),
         };
         Ok(v1::PlanRebalanceResponse {
@@ -206,15 +214,24 @@ impl Placement {
             later_moves: rounds.flatten().collect(),
             obstacles,
             split_advice,
+            room_bytes_before: room.map_or(0, |room| room.bytes_before),
+            room_bytes_after: room.map_or(0, |room| room.bytes_after),
+            remarks,
         })
     }
 
-    async fn advise_split(&self, factor: u32) -> String {
-        let to = self.replicas.shard_count().unwrap_or(1).saturating_mul(factor);
-        let advice = format!(
-            "there are too few shards to give every node a replica: run `switchboard shard split \
-             --to {to}`, and rebalance again. Shards cannot be merged afterwards"
-        );
+    async fn advise_split(&self, split: SplitAdvice) -> String {
+        let to = self.replicas.shard_count().unwrap_or(1).saturating_mul(split.factor);
+        let steps = format!("run `switchboard shard split --to {to}`, and rebalance again");
+        let advice = match split.room_bytes {
+            None => format!("there are too few shards to give every node a replica: {steps}"),
+            Some(bytes) => format!(
+                "on these nodes, only a split would give more room, up to {} MiB: {steps}. A split \
+                 does not divide the values of one user or hash tag",
+                bytes >> 20
+            ),
+        };
+        let advice = format!("{advice}. Shards cannot be merged afterwards");
         match self.explain_split_loss().await {
             Some(loss) => format!("{advice}. {loss}"),
             None => advice,

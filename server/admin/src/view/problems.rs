@@ -226,7 +226,7 @@ fn check_node_placement(view: &ClusterView, node: &NodeView, items: &mut Vec<Clu
         items.push(Severity::Notice.item(problem, remedy, "resize.md#drain-and-remove-a-node"));
     } else if node.reachable && view.nodes.iter().any(can_spare_one) {
         let problem = format!("Node {id} has no replicas");
-        let remedy = "A rebalance gives it its share.";
+        let remedy = "A rebalance gives it its share, or says why it gets none.";
         let item = Severity::Notice.item(problem, remedy, "resize.md#add-nodes");
         items.push(ClusterProblem { action: Some(RemedyAction::Rebalance), ..item });
     }

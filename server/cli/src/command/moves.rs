@@ -13,7 +13,7 @@ use switchboard_output::{row, table};
 use switchboard_process::telemetry;
 use switchboard_sdk::Client;
 
-pub(super) use self::follow::{EndedMoves, PlacementGoal, ask_patiently};
+pub(super) use self::follow::{EndedMoves, PlacementGoal, ask_patiently, join_ids};
 pub(super) use self::progress::{MoveProgress, shard_bytes};
 
 /// A replica that moves between nodes. If `from` is 0, the shard gets an additional replica. If
@@ -103,6 +103,18 @@ pub(super) fn build_move_table(
         total += bytes;
     }
     (table, total)
+}
+
+/// The number of replicas that the placement assigns to a node.
+pub(super) fn count_replicas(node_id: u64, placement: &[v1::ShardInfo]) -> usize {
+    placement.iter().filter(|shard| shard.replica_node_ids.contains(&node_id)).count()
+}
+
+/// Says on standard error what the controller cannot do. The request itself has succeeded.
+pub(super) async fn print_obstacles(client: &Client) {
+    for obstacle in client.placement_progress().await.unwrap_or_default().obstacles {
+        telemetry::print(&format!("warning: {obstacle}"));
+    }
 }
 
 /// Returns the name of a move's current step.

@@ -1,25 +1,27 @@
 //! `node list|add|remove|drain`: the store nodes of a cluster.
 
-use std::{fmt, time::Instant};
+mod drain;
+
+use std::{fmt, time::Duration};
 
 use clap::{Args, Subcommand};
 use comfy_table::Table;
 use serde::Serialize;
 use serde_json::{Value, json};
-use switchboard_api::v1::{
-    CatchUpStatus, DrainNodeRequest, NodeInfo, ShardInfo, catch_up_status::Phase,
-};
+use switchboard_api::v1::{CatchUpStatus, NodeInfo, PlanRebalanceResponse, catch_up_status::Phase};
 use switchboard_output::{
     CommandError, OutputFormat,
     format::{format_bytes, format_minute, format_option},
-    object, print_json_line, print_line, row, table,
+    object, row, table,
 };
-use switchboard_process::telemetry;
-use switchboard_sdk::Client;
 use switchboard_store::view::{ClusterView, NodeView};
+use tokio::time::timeout;
 
 use super::{cluster_poll::ClusterState, store_client::StoreArgs};
-use crate::command::moves::{MoveProgress, PlacementGoal};
+use crate::command::moves::{MoveProgress, PlacementGoal, count_replicas, print_obstacles};
+
+/// How long `node add` waits for the plan on which its advice rests.
+const ADVICE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// List, add, drain and remove store nodes
 #[derive(Debug, Subcommand)]
@@ -32,7 +34,7 @@ pub(crate) enum NodeCommand {
     List(NodeListArgs),
     Add(NodeAddArgs),
     Remove(NodeRemoveArgs),
-    Drain(NodeDrainArgs),
+    Drain(drain::NodeDrainArgs),
 }
 
 /// List the store nodes with their health, replicas and values
@@ -58,18 +60,6 @@ impl NodeCommand {
             NodeCommand::Remove(remove) => remove.run(output).await,
             NodeCommand::Drain(drain) => drain.run(output).await,
         }
-    }
-}
-
-/// The number of replicas that the placement assigns to a node.
-pub(super) fn count_replicas(node_id: u64, placement: &[ShardInfo]) -> usize {
-    placement.iter().filter(|shard| shard.replica_node_ids.contains(&node_id)).count()
-}
-
-/// Says on standard error what the controller cannot do. The request itself has succeeded.
-async fn print_obstacles(client: &Client) {
-    for obstacle in client.placement_progress().await.unwrap_or_default().obstacles {
-        telemetry::print(&format!("warning: {obstacle}"));
     }
 }
 
@@ -193,24 +183,55 @@ impl NodeAddArgs {
         } else if self.lost_disk {
             print_obstacles(&client).await;
         }
-        let next_step = if self.lost_disk && replicas > 0 && !self.wait {
-            "\nthe node copies its replicas from other nodes; `switchboard shard list` shows the \
-             progress"
-        } else if replicas == 0 {
-            "\nthe node has no replicas yet; `switchboard shard rebalance` gives it its share\n\
-             if it replaces a failed node, run `switchboard node drain FAILED_ID --wait` instead"
+        let remarks = if !self.lost_disk || replicas == 0 {
+            let plan = timeout(ADVICE_TIMEOUT, client.plan_rebalance()).await;
+            advise_on_node(self.id, replicas, plan.ok().and_then(Result::ok))
+        } else if self.wait {
+            Vec::new()
         } else {
-            ""
+            let remark = "the node copies its replicas from other nodes; `switchboard shard list` \
+                          shows the progress";
+            vec![remark.to_owned()]
         };
-        print_change(output, self.id, state, placement_version, next_step)
+        print_change(output, self.id, state, placement_version, &remarks)
     }
+}
+
+/// Says whether a rebalance would help, once a node has been added or has got another zone.
+fn advise_on_node(
+    node_id: u64,
+    replicas: usize,
+    plan: Option<PlanRebalanceResponse>,
+) -> Vec<String> {
+    let is_known = plan.as_ref().is_some_and(|plan| plan.obstacles.is_empty());
+    let plan = plan.unwrap_or_default();
+    let mut moves = plan.moves.iter().chain(&plan.later_moves);
+    let advice = if replicas > 0 {
+        if plan.moves.is_empty() {
+            return Vec::new();
+        }
+        "`switchboard shard rebalance` would move replicas to better places"
+    } else if !is_known || moves.any(|it| it.to_node_id == node_id) {
+        "the node has no replicas yet; `switchboard shard rebalance` gives it its share"
+    } else {
+        "the node has no replicas, and `switchboard shard rebalance` would give it none"
+    };
+    let mut lines = vec![advice.to_owned()];
+    lines.extend(plan.remarks);
+    lines.extend(Some(plan.split_advice).filter(|advice| !advice.is_empty()));
+    if replicas == 0 {
+        let replacement =
+            "if it replaces a failed node, run `switchboard node drain FAILED_ID --wait` instead";
+        lines.push(replacement.to_owned());
+    }
+    lines
 }
 
 impl NodeRemoveArgs {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect_to_majority().await?;
         let placement_version = client.remove_node(self.id).await?;
-        print_change(output, self.id, "removed", placement_version, "")
+        print_change(output, self.id, "removed", placement_version, &[])
     }
 }
 
@@ -219,87 +240,15 @@ fn print_change(
     node_id: u64,
     state: &str,
     placement_version: u64,
-    next_step: &str,
+    remarks: &[String],
 ) -> Result<(), CommandError> {
     let placement_version_str = placement_version.to_string();
-    output.print(&object! { node_id, state, placement_version, placement_version_str }, |_| {
+    let change = object! { node_id, state, placement_version, placement_version_str, remarks: remarks.to_vec() };
+    output.print(&change, |_| {
         let mut table = table(["node", "state", "placement"]);
         table.add_row(row![node_id, state, placement_version]);
-        format!("{table}{next_step}")
+        [&[table.to_string()], remarks].concat().join("\n")
     })
-}
-
-/// Move all replicas of a node to other nodes, so that it can be removed
-#[derive(Debug, Args)]
-#[command(after_help = "Examples:
-  switchboard node drain 2                  start the drain and return
-  switchboard node drain 2 --wait           show the moves until the node is empty
-  switchboard node drain 2 --undo           keep the replicas that have not moved yet
-
-The cluster serves requests during a drain. A drain is refused if the other nodes cannot take
-the replicas: each replica of a shard needs its own node. No drain is needed for a restart: a
-node that is stopped hands its leadership to others.")]
-pub(crate) struct NodeDrainArgs {
-    /// Id of the node
-    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
-    id: u64,
-    /// Cancel the drain
-    #[arg(long, conflicts_with = "wait")]
-    undo: bool,
-    /// Show the moves until the node is empty
-    #[arg(long)]
-    wait: bool,
-    /// Move replicas although a target lacks memory or disk space, or one zone gets a majority
-    #[arg(long, conflicts_with = "undo")]
-    force: bool,
-    #[command(flatten)]
-    store: StoreArgs,
-}
-
-impl NodeDrainArgs {
-    async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
-        let started = Instant::now();
-        let client = self.store.connect_to_majority().await?;
-        let replicas = count_replicas(self.id, &client.shard_map().await?.placement);
-        let request = DrainNodeRequest {
-            node_id: self.id,
-            undo: self.undo,
-            force: self.force,
-            ..Default::default()
-        };
-        let placement_version = client.drain_node_with(request).await?;
-        let mut state = if self.undo { "active" } else { "draining" };
-        let mut moved = None;
-        let mut seconds = None;
-        if self.wait {
-            let mut progress = MoveProgress::new(&client, output, replicas).await;
-            PlacementGoal::Drain(self.id).follow(&client, &mut progress).await?;
-            moved = Some(replicas);
-            seconds = Some(started.elapsed().as_secs_f64());
-            state = "empty";
-        } else {
-            print_obstacles(&client).await;
-        }
-        let node_id = self.id;
-        let placement_version_str = placement_version.to_string();
-        let drained = object! {
-            event: "end", node_id, state, placement_version, placement_version_str, moved, seconds,
-        };
-        if output == OutputFormat::Json {
-            // With `--wait`, the output is JSON lines, and this object is the last line.
-            return print_json_line(&drained);
-        }
-        let moved = moved.map_or_else(String::new, |moved| moved.to_string());
-        let seconds = seconds.map_or_else(String::new, |s| format!("{s:.1}"));
-        let row = row![node_id, state, moved, seconds];
-        output.print_row(&drained, ["node", "state", "moved", "seconds"], row)?;
-        print_line(&match state {
-            "empty" => format!("`switchboard node remove {node_id}` removes the node permanently"),
-            "draining" => format!("`switchboard node drain {node_id} --wait` shows the progress"),
-            _ => "the node keeps its replicas; moves that have started are completed first"
-                .to_owned(),
-        })
-    }
 }
 
 #[derive(Debug, Serialize)]
@@ -341,7 +290,9 @@ impl fmt::Display for ReplicaCatchUp {
 
 #[cfg(test)]
 mod tests {
-    use switchboard_api::v1::{NodeInfo, NodeState, StatusResponse, list_nodes_response};
+    use switchboard_api::v1::{
+        NodeState, ReplicaMove, ShardInfo, StatusResponse, list_nodes_response,
+    };
 
     use super::*;
 
@@ -378,6 +329,21 @@ mod tests {
         let text = build_node_table(&view).to_string();
         assert!(text.contains(" - ") && !text.contains("0 MiB"), "{text}");
         assert!(text.contains("until 1970-01-01 00:00 UTC"), "{text}");
+    }
+
+    #[test]
+    fn a_rebalance_is_advised_unless_its_plan_leaves_the_node_out() {
+        let plan_for = |to_node_id| PlanRebalanceResponse {
+            moves: vec![ReplicaMove { shard: 0, from_node_id: 1, to_node_id }],
+            remarks: vec!["the room rises".to_owned()],
+            ..Default::default()
+        };
+        let advise = |replicas, plan| advise_on_node(4, replicas, plan).join("\n");
+        assert!(advise(0, Some(plan_for(4))).contains("gives it its share\nthe room rises"));
+        assert!(advise(0, Some(plan_for(5))).contains("would give it none"));
+        assert!(advise(0, None).contains("gives it its share"));
+        assert!(advise(2, Some(plan_for(5))).contains("better places"));
+        assert_eq!(advise(2, Some(PlanRebalanceResponse::default())), "");
     }
 
     #[test]

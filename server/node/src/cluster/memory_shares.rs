@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use switchboard_engine::{GroupId, MetaState};
-use switchboard_raft::NodeId;
+use switchboard_raft::{NodeId, NodeMemoryLimit};
 
 use crate::limits::VALUE_MEMORY_ALARM_PERCENT;
 
@@ -19,24 +19,6 @@ const MEMORY_SHARED_OUT_DIVISOR: u64 = 10;
 
 /// The cluster counts as one more node, which holds every group. No real node has this id.
 const WHOLE_CLUSTER: NodeId = 0;
-
-/// What limits the values of one node.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct NodeMemoryLimit {
-    /// The configured limit, or else `default_bytes`.
-    pub(super) bytes_max: u64,
-    /// What the machine can hold.
-    pub(super) default_bytes: u64,
-}
-
-impl NodeMemoryLimit {
-    /// A configured limit is meant for all groups, and may exceed one machine. A node then takes only
-    /// the part that its groups would have if all were equally large.
-    fn bytes_for(self, groups: usize, all_groups: usize) -> u64 {
-        let part = self.bytes_max.div_ceil(all_groups as u64).saturating_mul(groups as u64);
-        self.bytes_max.min(self.default_bytes.max(part))
-    }
-}
 
 /// The values of one group.
 #[derive(Clone, Copy, Debug, Default)]

@@ -16,12 +16,12 @@ use switchboard_engine::{
     GroupId, HandOverPhase, MachineMemory, MemorySample,
     limits::{MEMORY_VALUES_MIN_DIVISOR, VALUE_MEMORY_BYTES_MAX},
 };
-use switchboard_raft::{Group, NodeId};
+use switchboard_raft::{Group, NodeId, NodeMemoryLimit};
 use switchboard_service::budget::ClientBudget;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    memory_shares::{GroupUsage, MemoryShares, NodeMemoryLimit, list_holdings},
+    memory_shares::{GroupUsage, MemoryShares, list_holdings},
     peers::PeerNodes,
     replicas::Replicas,
 };
@@ -147,13 +147,7 @@ impl MemoryWatch {
 
     /// The limit of a node with this memory, if it has the settings of this one.
     fn choose_limit(&self, machine_bytes: Option<u64>) -> NodeMemoryLimit {
-        let default_bytes =
-            machine_bytes.map_or(VALUE_MEMORY_BYTES_MAX, MachineMemory::share_for_values);
-        let bytes_max = match self.configured_bytes_max {
-            0 => default_bytes,
-            configured => configured,
-        };
-        NodeMemoryLimit { bytes_max, default_bytes }
+        NodeMemoryLimit::new(machine_bytes, self.configured_bytes_max)
     }
 
     /// Whether the values of this node, or those of the cluster, have almost reached their limit.

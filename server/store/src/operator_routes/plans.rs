@@ -3,7 +3,10 @@
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeMap, num::NonZeroU64};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    num::NonZeroU64,
+};
 
 use aws_lc_rs::digest;
 use serde::{Deserialize, Serialize};
@@ -114,8 +117,14 @@ impl ActionPlan {
     }
 
     /// A hash of the effects of the plan.
+    ///
+    /// The controller chooses the shards of a rebalance or a drain by their sizes, which change with
+    /// each write. So the hash covers only the nodes that give and take replicas. The summary of a single
+    /// move names its shard.
     pub(super) fn id(&self) -> String {
-        let effects = json!([self.summary, self.moves, self.transfers]).to_string();
+        let sources = BTreeSet::from_iter(self.moves.iter().map(|moved| moved.from));
+        let targets = BTreeSet::from_iter(self.moves.iter().map(|moved| moved.to));
+        let effects = json!([self.summary, sources, targets, self.transfers]).to_string();
         hex(&digest::digest(&digest::SHA256, effects.as_bytes()).as_ref()[..8])
     }
 
@@ -143,8 +152,10 @@ fn plan_rebalance(planned: v1::PlanRebalanceResponse) -> Result<ActionPlan, Stat
         later_moves,
         obstacles,
         split_advice,
+        mut remarks,
+        ..
     } = planned;
-    let mut remarks = obstacles;
+    remarks.extend(obstacles);
     remarks.extend(Some(split_advice).filter(|advice| !advice.is_empty()));
     let all = Vec::from_iter(moves.iter().chain(&later_moves).copied().map(replica_move));
     if all.is_empty() {

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use switchboard_api::v1::{BeginSplitRequest, split_service_client::SplitServiceClient};
+use switchboard_api::v1::{self, BeginSplitRequest, split_service_client::SplitServiceClient};
 use switchboard_harness::RespClient;
 use switchboard_store::{Environment, StoreConfig};
 use tempfile::TempDir;
@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use crate::{
     cluster::TestStores,
     harness::{TestStore, config, member_config, start_in},
-    retries::{retry_unavailable, wait_until},
+    retries::{retry_unavailable, wait_for, wait_until},
 };
 
 /// The default limit in a container of 10 MiB.
@@ -189,4 +189,75 @@ async fn after_a_split_the_keys_of_one_tag_may_fill_the_limit_but_not_exceed_it(
     assert_eq!([status.value_memory_bytes_max, status.node_value_bytes_max], [LIMIT as u64; 2]);
     assert!(status.shards.iter().any(|shard| shard.memory_bytes > LIMIT as u64 / 2));
     store.server.shutdown().await;
+}
+
+/// The first three containers found a cluster of four shards, and the others are added to it.
+async fn start_grown_cluster(containers: &[Container]) -> TestStores {
+    let mut nodes = TestStores::default();
+    for (node_id, container) in (1..).zip(containers) {
+        let dir = tempfile::tempdir().unwrap();
+        nodes.push(container.start(member_config(dir.path(), node_id)).await, dir);
+    }
+    let mut init = nodes.init_request();
+    let added = init.peers.split_off(3);
+    let mut cluster = nodes.stores[0].cluster.clone();
+    cluster.init_cluster(init).await.unwrap();
+    for node in added {
+        let request = v1::AddNodeRequest { node: Some(node), ..Default::default() };
+        retry_unavailable(async || cluster.add_node(request.clone()).await).await;
+    }
+    for store in &nodes.stores {
+        store.server.ready().await;
+    }
+    nodes
+}
+
+/// Returns the plan that was made before, when all nodes answered.
+async fn rebalance(store: &TestStore) -> v1::PlanRebalanceResponse {
+    let mut cluster = store.cluster.clone();
+    let plan = wait_for("a complete plan", async || {
+        let plan = cluster.plan_rebalance(v1::PlanRebalanceRequest::default()).await.ok()?;
+        Some(plan.into_inner()).filter(|it| it.obstacles.is_empty() && it.room_bytes_before > 0)
+    })
+    .await;
+    let request = v1::ApplyPlanRequest { rebalance: true, ..Default::default() };
+    retry_unavailable(async || cluster.apply_plan(request.clone()).await).await;
+    wait_until("the rebalance has ended", async || {
+        let listed = cluster.list_moves(v1::ListMovesRequest {}).await;
+        listed.is_ok_and(|it| !it.get_ref().is_rebalancing && it.get_ref().moves.is_empty())
+    })
+    .await;
+    plan
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_smaller_node_takes_no_room_away() {
+    let containers = [2_048, 2_048, 2_048, 192].map(Container::with_mib);
+    let nodes = start_grown_cluster(&containers).await;
+    let plan = rebalance(&nodes.stores[0]).await;
+    assert_eq!(plan.moves, []);
+    assert_eq!([plan.room_bytes_before >> 20, plan.room_bytes_after >> 20], [1_267; 2]);
+    assert!(plan.remarks.iter().any(|remark| remark.contains("node 4")), "{plan:?}");
+    assert_eq!(nodes.stores[3].server.admin().statuses.status().shards, []);
+    wait_for_limit(&nodes.stores[0], |bytes| bytes == plan.room_bytes_after).await;
+    nodes.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_alarm_on_memory_advises_the_rebalance_that_makes_room() {
+    let containers = [10, 10, 10, 100, 100].map(Container::with_mib);
+    let nodes = start_grown_cluster(&containers).await;
+    let first = &nodes.stores[0];
+    wait_for_limit(first, |bytes| bytes.abs_diff(SMALL_LIMIT) < 4).await;
+    let mut client = RespClient::connect(first).await;
+    assert!(fill(&mut client, 1_300).await < 1_300);
+    let advice = "With `switchboard shard rebalance`, the room for values rises from 3 to 6 MiB";
+    wait_for_alarm(first, "memory", advice).await;
+
+    let plan = rebalance(first).await;
+    wait_for_limit(first, |bytes| bytes == plan.room_bytes_after).await;
+    wait_until("all values fit", async || fill(&mut client, 1_300).await == 1_300).await;
+    let alarms = || first.server.admin().statuses.alarms();
+    wait_until("no advice", async || alarms().iter().all(|it| !it.1.contains("rebalance"))).await;
+    nodes.shutdown().await;
 }

@@ -13,11 +13,15 @@ use std::{
 use switchboard_api::{
     shard_of,
     v1::{
-        self, ItemStatus, NodeInfo, Read, ReplicaMove, WatchRequest, register_request::Kind,
-        stat_request, watch_response::Change,
+        self, ItemStatus, NodeInfo, Read, ReplicaMove, WatchRequest,
+        node_set_service_client::NodeSetServiceClient, register_request::Kind, stat_request,
+        watch_response::Change,
     },
 };
-use switchboard_engine::fs::{Files, RealFiles};
+use switchboard_engine::{
+    Formats,
+    fs::{Files, RealFiles},
+};
 use switchboard_store::StoreConfig;
 use tonic::{Code, Streaming};
 
@@ -671,4 +675,29 @@ async fn a_leader_without_a_majority_does_not_report_that_no_move_runs() {
     })
     .await;
     leader.server.shutdown().await;
+}
+
+async fn refuse_drain(store: &TestStore, node_ids: &[u64], reason: &str) {
+    let mut client = NodeSetServiceClient::new(store.channel.clone());
+    let request = v1::DrainNodesRequest { node_ids: node_ids.to_vec(), ..Default::default() };
+    let refusal = expect_refusal(async || client.drain(request.clone()).await).await;
+    assert_error(&refusal, Code::FailedPrecondition, reason, false);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drain_of_no_nodes_is_refused() {
+    let nodes = TestStores::start().await;
+    refuse_drain(&nodes.stores[1], &[], "INVALID").await;
+    nodes.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_of_the_earlier_release_counts_replicas_and_drains_one_node_at_a_time() {
+    let earlier = Formats { newest: 9, ..Formats::OF_THIS_BUILD };
+    let mut nodes = TestStores::start_with_formats([earlier; 3]).await;
+    add_node(&mut nodes, 4).await;
+    let plan = plan_moves(&mut nodes.stores[3], 3).await;
+    assert!(plan.remarks.iter().any(|remark| remark.contains("counts replicas")), "{plan:?}");
+    refuse_drain(&nodes.stores[3], &[1, 2], "RELEASE_TOO_OLD").await;
+    nodes.shutdown().await;
 }

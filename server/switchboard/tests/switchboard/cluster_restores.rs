@@ -68,6 +68,8 @@ impl RestoredDirectories {
         let peers = Vec::from_iter(peers).join(",");
         let output = restore(file, &format!("--peers {peers} --out {} {flags}", out.display()));
         assert!(output.status.success(), "{}", text(&output.stderr));
+        let advises_rebalance = text(&output.stdout).contains("shard rebalance");
+        assert_eq!(advises_rebalance, nodes > 3, "fewer nodes have all shards");
         Self { out, addresses }
     }
 

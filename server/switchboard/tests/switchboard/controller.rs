@@ -296,3 +296,35 @@ fn the_second_of_two_zones_gets_its_copy_back() {
     wait_until("the zone has its copy", || cluster.placement()[0].contains(&3));
     cluster.assert_serves();
 }
+
+#[test]
+fn five_nodes_in_three_zones_are_told_which_zone_needs_a_node() {
+    let cluster = MortalCluster::start(5, 2, "");
+    cluster.set_zones(&["rack-a", "rack-b", "rack-c", "rack-a", "rack-b"]);
+    let output = cluster.must("shard rebalance --yes");
+    assert!(output.contains("zone `rack-c` limits the room"), "{output}");
+    let plan = parse_json(&cluster.must("shard rebalance --dry-run --output json"));
+    assert!(plan["room_bytes_before"].as_u64() > Some(0), "{plan}");
+    assert_eq!(plan["room_bytes_before"], plan["room_bytes_after"]);
+}
+
+#[test]
+fn several_nodes_are_drained_together_or_not_at_all() {
+    let cluster = MortalCluster::start(5, 2, "");
+    cluster.expect_refusal("node drain 1 2 3", "NOWHERE_TO_GO");
+    cluster.expect_refusal("node drain 1 9", "UNKNOWN_NODE");
+    assert!(cluster.list("node").iter().all(|node| node["state"] == "active"));
+    let count_draining = || cluster.list("node").iter().filter(|it| it["draining"] == true).count();
+    cluster.must("node drain 4,5,4");
+    wait_until("both nodes are draining", || count_draining() == 2);
+    cluster.must("node drain 4 5 --undo");
+    wait_until("both nodes are active", || count_draining() == 0);
+
+    let output = cluster.must("node drain 1 2 --wait --output json");
+    let events = Vec::from_iter(output.lines().map(parse_json));
+    let ends = events.iter().filter(|event| event["event"] == "end" && event["state"] == "empty");
+    assert_eq!(Vec::from_iter(ends.map(|end| &end["node_id"])), [1, 2], "{output}");
+    cluster.wait_for_all_shards_on(&[3, 4, 5]);
+    cluster.wait_for_output("cluster events", "drain nodes 1 and 2");
+    cluster.assert_serves();
+}

@@ -11,8 +11,8 @@ use std::process::Command;
 use switchboard_harness::{dev_args, http_get, parse_json, wait_until};
 
 use crate::support::{
-    DevServer, binary, command, run, run_successfully, spawn, start_process, text,
-    write_conversations,
+    DevServer, binary, command, run, run_successfully, spawn, spawn_on_terminal, start_process,
+    text, write_conversations,
 };
 
 #[test]
@@ -249,8 +249,6 @@ fn a_small_replay_loses_nothing() {
 
 #[test]
 fn a_user_is_deleted_only_if_the_question_is_answered_with_yes() {
-    let version = Command::new("script").arg("--version").output();
-    version.expect("`script` gives the command a terminal: install util-linux");
     let data = tempfile::tempdir().unwrap();
     let dev = DevServer::start(data.path());
     run_successfully(dev.device_args("bob", &["recv"]));
@@ -262,12 +260,7 @@ fn a_user_is_deleted_only_if_the_question_is_answered_with_yes() {
         parse_json(&run_successfully(stat))["messages"].as_u64()
     };
     for (answer, is_deleted) in [("n", false), ("", false), ("Yes", true)] {
-        let mut script = Command::new("script");
-        match cfg!(target_os = "linux") {
-            true => script.args(["--quiet", "--return", "--command", &erase, "/dev/null"]),
-            false => script.args(["-q", "/dev/null", "sh", "-c", &erase]),
-        };
-        let mut command = spawn(script);
+        let mut command = spawn_on_terminal(&erase);
         let warning = command.wait_for_line("This deletes everything");
         assert!(warning.contains("bob: 1 devices (0 connected)"), "{warning}");
         assert!(warning.contains("1 waiting messages"), "{warning}");

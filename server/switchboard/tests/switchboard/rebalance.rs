@@ -5,7 +5,7 @@ use std::path::Path;
 use serde_json::Value;
 use switchboard_harness::{ProcessCluster, store_addresses, wait_until};
 
-use crate::support::{binary, run, server_binary, start_process, text};
+use crate::support::{binary, run, server_binary, spawn_on_terminal, start_process, text};
 
 /// Larger than what a node keeps in memory.
 const VALUE_BYTES: usize = 100_000;
@@ -115,6 +115,7 @@ fn adding_a_node_names_the_next_step_for_growth_and_for_a_replacement() {
     let second = server_binary("store").start_store(2, &dir.path().join("2"), &[]).unwrap();
     let added = cluster.operator.must(&format!("node add 2 {}", second.arg("--listen")));
     assert!(added.contains("shard rebalance") && added.contains("node drain"), "{added}");
+    assert!(added.contains("the room for values stays at"), "{added}");
 }
 
 #[test]
@@ -173,4 +174,27 @@ fn a_look_or_a_refused_command_splits_nothing_and_a_move_says_so_first() {
     });
     assert!(errors.contains("first splits the cluster into 16 shards"), "{errors}");
     assert_eq!(count_shards(&cluster), 16);
+}
+
+#[test]
+fn a_split_asks_first_only_on_a_terminal() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = start_grown_store(dir.path(), &["--shards", "1"], 1);
+    let program = binary().path().display().to_string();
+    let store = cluster.node_address(1);
+    let split =
+        |rest| spawn_on_terminal(&format!("'{program}' shard split --store {store} {rest}"));
+    for (answer, shards) in [("n", 1), ("y", 2)] {
+        let mut command = split("--to 2");
+        command.wait_for_line("cannot be undone");
+        command.write_line(answer);
+        assert_eq!(command.wait().unwrap().success(), shards == 2, "answer `{answer}`");
+        assert_eq!(count_shards(&cluster), shards);
+    }
+    for (rest, shards) in
+        [("--to 2", 2), ("--to 4 --yes", 4), ("--to 8 2>/dev/null", 8), ("--to 16 </dev/null", 16)]
+    {
+        assert!(split(rest).wait().unwrap().success(), "{rest}");
+        assert_eq!(count_shards(&cluster), shards);
+    }
 }

@@ -66,6 +66,20 @@ pub(crate) fn spawn(command: Command) -> TestProcess {
     TestProcess::spawn(command, &ErrorOutput::Temporary, TIMEOUT).unwrap()
 }
 
+/// Starts a line of the shell, whose input and outputs are a terminal.
+#[track_caller]
+pub(crate) fn spawn_on_terminal(line: &str) -> TestProcess {
+    let version = Command::new("script").arg("--version").output();
+    version.expect("`script` gives the command a terminal: install util-linux");
+    let mut script = Command::new("script");
+    if cfg!(target_os = "linux") {
+        script.args(["--quiet", "--return", "--command", line, "/dev/null"]);
+    } else {
+        script.args(["-q", "/dev/null", "sh", "-c", line]);
+    }
+    spawn(script)
+}
+
 /// Starts a server with a free address for each flag in `address_flags`, and waits until it listens.
 #[track_caller]
 pub(crate) fn start_server(kind: &str, args: &[&str], address_flags: &[&str]) -> TestProcess {

@@ -5,6 +5,7 @@ mod cluster;
 mod commands;
 mod host;
 mod lost_copies;
+mod uneven_nodes;
 
 use switchboard_controller::planted_bugs;
 use switchboard_engine::{META_GROUP, MetaState, MoveStep, NodeState, ReplicaMove, group_of_shard};

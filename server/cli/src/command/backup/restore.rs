@@ -15,7 +15,7 @@ use switchboard_output::format::{format_bytes, format_id, format_time, format_wi
 use switchboard_output::{CommandError, ErrorContext as _, OutputFormat, object, row, table};
 use switchboard_store::{
     BackupContents, ClusterRestore, RestoreError, RestoreOptions, RestoredCluster,
-    config::parse_peer,
+    config::parse_peer, limits::REPLICAS_PER_SHARD,
 };
 
 use super::{count_messages, describe_groups, new_progress_bar, open_backup};
@@ -25,6 +25,9 @@ const CLOCK_SKEW_MS_MAX: u64 = 5_000;
 
 const CLUSTER_ADVICE: &str = "If the backup is of a cell, its copy serves nobody yet. Unless this \
                               is a trial, end with `switchboard backup claim-files`";
+const REBALANCE_ADVICE: &str = "the shards are spread by their sizes, as if all nodes had the same \
+                                memory. If they differ, run `switchboard shard rebalance` once they \
+                                have started";
 
 /// Create the data directories of a new cluster from a backup
 ///
@@ -158,9 +161,15 @@ impl BackupRestoreArgs {
             "restored with generation {generation}; make each directory the `data` of its node, and \
              start all nodes. {CLUSTER_ADVICE}"
         );
+        // With fewer nodes, each has all shards.
+        let remarks =
+            Vec::from_iter((nodes.len() > REPLICAS_PER_SHARD).then_some(REBALANCE_ADVICE));
+        let mut lines = vec![group_table.to_string(), node_table.to_string(), of_keys, next_step];
+        lines.extend(remarks.iter().map(ToString::to_string));
         let result = object! {
             api_keys,
             nodes,
+            remarks,
             cluster_id: format_id(&restored.cluster_id),
             restored_from_cluster_id: format_id(&restored.manifest.cluster_id),
             generation,
@@ -168,7 +177,7 @@ impl BackupRestoreArgs {
             values: contents.values.values().sum::<u64>(),
             groups,
         };
-        output.print(&result, |_| format!("{group_table}\n{node_table}\n{of_keys}\n{next_step}"))
+        output.print(&result, |_| lines.join("\n"))
     }
 
     fn restore_onto_node(&self, data: &Path, output: OutputFormat) -> Result<(), CommandError> {

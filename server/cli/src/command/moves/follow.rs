@@ -30,8 +30,8 @@ pub(in crate::command) enum PlacementGoal<'a> {
     Moves(&'a [PlannedMove]),
     /// The rebalance with these planned moves has ended.
     Rebalance(&'a [PlannedMove]),
-    /// This node has no replicas.
-    Drain(u64),
+    /// These nodes have no replicas.
+    Drain(&'a [u64]),
     /// This node has its replicas on its new disk.
     Readmission(u64),
 }
@@ -47,21 +47,40 @@ pub(in crate::command) struct EndedMoves {
 struct PlacementPoll {
     listed: v1::ListMovesResponse,
     replicas: BTreeMap<u32, Vec<u64>>,
-    /// The node that the goal names, unless it has been removed.
-    node: Option<Node>,
+    /// The members, if the goal names some.
+    nodes: Vec<Node>,
 }
 
 impl PlacementPoll {
-    async fn fetch(client: &Client, node_id: Option<u64>) -> Result<Self, Error> {
+    async fn fetch(client: &Client, needs_nodes: bool) -> Result<Self, Error> {
         // A readmission ends in the entry that begins its moves. In this order, none is missed.
-        let nodes = if node_id.is_some() { client.list_nodes().await? } else { Vec::new() };
+        let nodes = if needs_nodes { client.list_nodes().await? } else { Vec::new() };
         let listed = client.placement_progress().await?;
         let shards = client.shard_map().await?.placement.into_iter();
         Ok(Self {
             listed,
             replicas: shards.map(|shard| (shard.shard, shard.replica_node_ids)).collect(),
-            node: nodes.into_iter().find(|it| it.node.as_ref().map(|it| it.node_id) == node_id),
+            nodes,
         })
+    }
+
+    /// `None` if the node has been removed.
+    fn node(&self, id: u64) -> Option<&Node> {
+        self.nodes.iter().find(|it| it.node.as_ref().is_some_and(|it| it.node_id == id))
+    }
+
+    /// Whether a node still has replicas. Fails if it is to keep them.
+    fn is_draining(&self, id: u64) -> Result<bool, CommandError> {
+        match self.count_replicas(id) {
+            0 => Ok(false),
+            _ if self.node(id).is_some_and(|it| it.state() == v1::NodeState::NodeDraining) => {
+                Ok(true)
+            }
+            count => Err(CommandError::new(format!(
+                "the drain of node {id} was cancelled by another command; it still has {count} \
+                 replicas"
+            ))),
+        }
     }
 
     fn shows_done(&self, planned: PlannedMove) -> bool {
@@ -75,10 +94,11 @@ impl PlacementPoll {
 }
 
 impl PlacementGoal<'_> {
-    fn node(self) -> Option<u64> {
+    fn nodes(&self) -> &[u64] {
         match self {
-            Self::Drain(node) | Self::Readmission(node) => Some(node),
-            Self::Moves(_) | Self::Rebalance(_) => None,
+            Self::Drain(nodes) => nodes,
+            Self::Readmission(node) => std::slice::from_ref(node),
+            Self::Moves(_) | Self::Rebalance(_) => &[],
         }
     }
 
@@ -86,27 +106,27 @@ impl PlacementGoal<'_> {
         match self {
             Self::Moves(moves) => moves.contains(&planned),
             Self::Rebalance(_) => true,
-            Self::Drain(node) | Self::Readmission(node) => {
-                [planned.from, planned.to].contains(&node)
+            Self::Drain(_) | Self::Readmission(_) => {
+                self.nodes().contains(&planned.from) || self.nodes().contains(&planned.to)
             }
         }
     }
 
     /// Whether the controller has yet to begin moves for this goal.
     fn needs_more_moves(self, poll: &PlacementPoll) -> Result<bool, CommandError> {
-        let node = poll.node.as_ref();
         match self {
             Self::Moves(_) => Ok(false),
             Self::Rebalance(_) => Ok(poll.listed.is_rebalancing),
-            Self::Readmission(_) => Ok(node.is_some_and(|it| it.returning || it.status.is_none())),
-            Self::Drain(id) => match poll.count_replicas(id) {
-                0 => Ok(false),
-                _ if node.is_some_and(|it| it.state() == v1::NodeState::NodeDraining) => Ok(true),
-                count => Err(CommandError::new(format!(
-                    "the drain of node {id} was cancelled by another command; it still has {count} \
-                     replicas"
-                ))),
-            },
+            Self::Readmission(id) => {
+                Ok(poll.node(id).is_some_and(|it| it.returning || it.status.is_none()))
+            }
+            Self::Drain(nodes) => {
+                let mut has_replicas = false;
+                for node in nodes {
+                    has_replicas |= poll.is_draining(*node)?;
+                }
+                Ok(has_replicas)
+            }
         }
     }
 
@@ -124,11 +144,15 @@ impl PlacementGoal<'_> {
                 "`switchboard shard rebalance` shows its progress; `switchboard shard abort` ends it"
                     .to_owned(),
             ),
-            Self::Drain(id) => (
-                format!("the drain of node {id} continues"),
+            Self::Drain(nodes) => (
+                match nodes {
+                    [node] => format!("the drain of node {node} continues"),
+                    _ => "the drain of these nodes continues".to_owned(),
+                },
                 format!(
-                    "`switchboard node list` shows its progress; `switchboard node drain {id} \
-                     --undo` cancels it"
+                    "`switchboard node list` shows its progress; `switchboard node drain {} \
+                     --undo` cancels it",
+                    join_ids(nodes)
                 ),
             ),
         };
@@ -157,11 +181,12 @@ impl PlacementGoal<'_> {
     ) -> Result<EndedMoves, CommandError> {
         let mut tracker = MoveTracker::new(self);
         let mut unblocked_at = Instant::now();
+        let needs_nodes = !self.nodes().is_empty();
         loop {
             // The pause also lets the asked node apply the request.
             sleep(MOVES_POLL_INTERVAL).await;
             let poll =
-                ask_patiently(async || PlacementPoll::fetch(client, self.node()).await).await?;
+                ask_patiently(async || PlacementPoll::fetch(client, needs_nodes).await).await?;
             let v1::ListMovesResponse { moves, obstacles, .. } = &poll.listed;
             progress.update(moves.iter().filter(|info| self.includes((*info).into())))?;
             for (planned, outcome) in tracker.take_ended(self, &poll) {
@@ -225,6 +250,11 @@ impl MoveTracker {
     }
 }
 
+/// The ids as the arguments of a command.
+pub(in crate::command) fn join_ids(ids: &[u64]) -> String {
+    Vec::from_iter(ids.iter().map(u64::to_string)).join(" ")
+}
+
 /// Repeats a call through an election or the restart of a node.
 pub(in crate::command) async fn ask_patiently<T>(
     ask: impl AsyncFn() -> Result<T, Error>,
@@ -265,7 +295,7 @@ mod tests {
 
     #[test]
     fn a_move_of_a_drain_is_done_once_and_not_before_its_record_has_ended() {
-        let goal = PlacementGoal::Drain(1);
+        let goal = PlacementGoal::Drain(&[1]);
         let mut tracker = MoveTracker::new(goal);
         assert_eq!(tracker.take_ended(goal, &poll(&[MOVE], &[2, 3, 4])), []);
         assert_eq!(tracker.open.len(), 1);

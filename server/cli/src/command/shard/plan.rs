@@ -116,7 +116,7 @@ impl ShardPlanArgs {
     }
 }
 
-/// What the moves cannot achieve, and why more shards would help, if they would.
+/// What the moves gain, what they cannot achieve, and why more shards would help, if they would.
 pub(super) fn list_remarks(
     plan: &v1::PlanRebalanceResponse,
     nodes: &[v1::list_nodes_response::Node],
@@ -124,7 +124,7 @@ pub(super) fn list_remarks(
     let alarms = nodes.iter().flat_map(|it| &it.status).flat_map(|it| &it.alarms);
     let mut advice = [&plan.split_advice].into_iter().chain(alarms);
     let advice = advice.find(|text| text.contains("`switchboard shard split "));
-    plan.obstacles.iter().chain(advice).cloned().collect()
+    plan.remarks.iter().chain(&plan.obstacles).chain(advice).cloned().collect()
 }
 
 impl ShardApplyArgs {

@@ -17,9 +17,9 @@ use switchboard_store::summary::{StoreSummary, find_node_fault};
 use super::plan::list_remarks;
 use crate::command::confirmation::ask_yes_or_no;
 use crate::command::moves::{
-    MoveProgress, PlacementGoal, PlannedMove, ask_patiently, build_move_table, shard_bytes,
+    MoveProgress, PlacementGoal, PlannedMove, ask_patiently, build_move_table, count_replicas,
+    shard_bytes,
 };
-use crate::command::node::count_replicas;
 use crate::command::store_client::{StoreArgs, wait_for_ctrl_c};
 use crate::limits::MOVES_POLL_INTERVAL;
 
@@ -27,15 +27,16 @@ const REPEAT_HELP: &str = "repeat `switchboard shard rebalance` to go on";
 /// How long `shard rebalance` waits for the cluster to spread its leaders after the last move.
 const LEADER_BALANCE_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Make missing copies, remove surplus ones, empty drained nodes, and even out replicas, zones and leaders
+/// Make missing copies, remove surplus ones, empty drained nodes, relieve the fullest, and even out zones and leaders
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard shard rebalance --dry-run
   switchboard shard rebalance
   switchboard shard rebalance --yes --output json     one JSON object per progress event
 
-The command shows all moves with their sizes, and asks. The cluster serves requests meanwhile.
-After Ctrl-C, the cluster goes on; `shard abort` stops it. A rebalance never splits a shard.
+The command shows all moves with their sizes, the room for values before and after, and what
+limits that room. Then it asks. The cluster serves requests meanwhile. After Ctrl-C, the cluster
+goes on; `shard abort` stops it. A rebalance never splits a shard.
 Exit code 1 if the cluster is not even at the end.")]
 pub(crate) struct ShardRebalanceArgs {
     /// Begin the moves without asking
@@ -110,6 +111,13 @@ impl ShardRebalanceArgs {
             moved += ended.done.len();
             state = ask_patiently(async || RebalanceState::fetch(client, self.force).await).await?;
             if state.list_moves().is_empty() {
+                return Ok((state, moved));
+            }
+            if planned.iter().all(|it| ended.done.contains(it)) {
+                telemetry::print(
+                    "the shards or the nodes have changed meanwhile, so another rebalance would \
+                     make further moves",
+                );
                 return Ok((state, moved));
             }
             // Before `cluster upgrade`, only the memory of the controller has the request.
@@ -232,7 +240,15 @@ impl RebalanceState {
         let (table, bytes) = build_move_table(&moves, &shard_bytes(&self.nodes));
         let remarks = list_remarks(&self.plan, &self.nodes);
         if output == OutputFormat::Json {
-            return print_json_line(&object! { event: "plan", moves, bytes, remarks });
+            let if_known = |bytes: u64| Some(bytes).filter(|bytes| *bytes > 0);
+            return print_json_line(&object! {
+                event: "plan",
+                moves,
+                bytes,
+                remarks,
+                room_bytes_before: if_known(self.plan.room_bytes_before),
+                room_bytes_after: if_known(self.plan.room_bytes_after),
+            });
         }
         let plan = match moves.len() {
             0 => "no replica can move to a better place".to_owned(),

@@ -1,13 +1,15 @@
-//! `shard split [--to N [--dry-run] [--force] | --abort]`
+//! `shard split [--to N [--dry-run] [--force] [--yes] | --abort]`
 
+use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use switchboard_api::v1::{self, BeginSplitRequest, SplitProgress};
 use switchboard_output::{CommandError, OutputFormat, object, row};
 use switchboard_process::telemetry;
-use switchboard_sdk::Client;
+use switchboard_sdk::{Client, Error};
 
+use crate::command::confirmation::ask_yes_or_no;
 use crate::command::store_client::{StoreArgs, wait_for_ctrl_c};
 
 const POLL_PAUSE: Duration = Duration::from_millis(200);
@@ -18,8 +20,8 @@ const RESUME_HELP: &str =
 
 /// Double the shards of a running cluster, once or several times; this cannot be undone
 ///
-/// Shards cannot be merged again, and --abort only ends a split early. The command waits for the end
-/// of the split.
+/// Shards cannot be merged again, and --abort only ends a split early. The command asks first if its
+/// input and its error output are terminals. It waits for the end of the split.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard shard split --to 64 --dry-run
@@ -31,6 +33,9 @@ pub(crate) struct ShardSplitArgs {
     /// Number of shards at the end, a power of two
     #[arg(long, value_name = "N")]
     to: Option<u32>,
+    /// Split without asking
+    #[arg(long)]
+    yes: bool,
     /// Show the plan and change nothing
     #[arg(long, requires = "to")]
     dry_run: bool,
@@ -49,38 +54,14 @@ impl ShardSplitArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect_to_majority().await?;
         let first = match self.to {
-            Some(to) => {
-                client
-                    .begin_split(BeginSplitRequest {
-                        to,
-                        dry_run: self.dry_run,
-                        force: self.force,
-                        ..Default::default()
-                    })
-                    .await?
+            Some(to) if self.dry_run => {
+                print_warnings(&self.request_split(&client, to, true).await?, to);
+                return print_plan(&client, to, output).await;
             }
+            Some(to) => self.begin(&client, to).await?,
             None if self.abort => client.abort_split().await?,
             None => client.split_progress().await?,
         };
-        if let Some(loss) = first.loss.filter(|loss| loss.divided_count + loss.refused_count > 0) {
-            telemetry::print(&format!(
-                "recent steps of Redis clients on keys without a common {{tag}}: {} would no longer \
-                 be atomic, and {} would be refused",
-                loss.divided_count, loss.refused_count
-            ));
-        }
-        if let Some(loss) = first.loss
-            && let Some(to) = self.to
-            && let Some(waits) = explain_waits(loss, to)
-        {
-            telemetry::print(&waits);
-        }
-        if let Some(to) = self.to {
-            telemetry::print("a split cannot be undone: shards cannot be merged again");
-            if self.dry_run {
-                return print_plan(&client, to, output).await;
-            }
-        }
         let interrupted = CommandError::new("interrupted").with_help(RESUME_HELP);
         let shards = tokio::select! {
             shards = wait_for_end(&client, first) => shards?,
@@ -91,6 +72,51 @@ impl ShardSplitArgs {
         }
         output.print_row(&object! { shards }, ["shards"], row![shards])
     }
+
+    async fn begin(&self, client: &Client, to: u32) -> Result<SplitProgress, CommandError> {
+        let is_interactive = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
+        if self.yes || !is_interactive {
+            let progress = self.request_split(client, to, false).await?;
+            print_warnings(&progress, to);
+            return Ok(progress);
+        }
+        let planned = self.request_split(client, to, true).await?;
+        // The cluster may have these shards already, or be on its way to them.
+        if to > planned.to {
+            print_warnings(&planned, to);
+            if !ask_yes_or_no(&format!("Split into {to} shards?"))? {
+                return Err(CommandError::new("declined: no shard was split"));
+            }
+        }
+        Ok(self.request_split(client, to, false).await?)
+    }
+
+    async fn request_split(
+        &self,
+        client: &Client,
+        to: u32,
+        dry_run: bool,
+    ) -> Result<SplitProgress, Error> {
+        let request = BeginSplitRequest { to, dry_run, force: self.force, ..Default::default() };
+        client.begin_split(request).await
+    }
+}
+
+/// Says on standard error what a split into `to` shards costs.
+fn print_warnings(progress: &SplitProgress, to: u32) {
+    if let Some(loss) = progress.loss {
+        if loss.divided_count + loss.refused_count > 0 {
+            telemetry::print(&format!(
+                "recent steps of Redis clients on keys without a common {{tag}}: {} would no longer \
+                 be atomic, and {} would be refused",
+                loss.divided_count, loss.refused_count
+            ));
+        }
+        if let Some(waits) = explain_waits(loss, to) {
+            telemetry::print(&waits);
+        }
+    }
+    telemetry::print("a split cannot be undone: shards cannot be merged again");
 }
 
 /// What the order of a connection would cost the recent traffic with this many shards.

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use switchboard_controller::{Controller, PlacementLock};
 use switchboard_engine::fs::sim::SimFiles;
 use switchboard_engine::{FORMAT_INTENT, GroupId, META_GROUP, MetaState, NodeInfo, group_of_shard};
@@ -11,7 +12,7 @@ use switchboard_raft::operator::{self, GroupMembers};
 use switchboard_raft::{Consistency, Group, NodeId};
 
 use super::commands::OperatorCommand;
-use super::host::{SimHost, SmallDisks, UNFIT_NODE, Unfitness};
+use super::host::{SimHost, SmallDisks, UNFIT_NODE, Unfitness, ValueSizes};
 use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::process::{NodeCrash, NodeProcess};
 use crate::sim::simulation::{GROUPS, Simulation, VoteEvent};
@@ -26,6 +27,7 @@ pub(super) struct ControlledCluster<'a> {
     pub(super) replace_after: Duration,
     pub(super) unfitness: Option<Unfitness>,
     pub(super) small_disks: SmallDisks,
+    pub(super) value_sizes: Arc<Mutex<ValueSizes>>,
     pub(super) dead: BTreeSet<NodeId>,
     /// The node that has lost its disk, until the others accept its new one.
     pub(super) wiped: Option<NodeId>,
@@ -53,6 +55,7 @@ impl<'a> ControlledCluster<'a> {
                 .copied(),
             sim,
             small_disks: SmallDisks::default(),
+            value_sizes: Arc::default(),
             dead: BTreeSet::new(),
             wiped: None,
             controllers: BTreeMap::new(),
@@ -104,11 +107,19 @@ impl<'a> ControlledCluster<'a> {
                 network: self.sim.network.clone(),
                 unfitness: self.unfitness,
                 small_disks: self.small_disks.clone(),
+                value_sizes: self.value_sizes.clone(),
             });
             let controller = Controller::new(node, host, self.replace_after, lock.clone());
             *running = Arc::downgrade(&controller);
             process.spawn(controller.run());
         }
+    }
+
+    /// `None` if the meta group has no leader.
+    pub(super) fn is_rebalancing(&self) -> Option<bool> {
+        let leader = self.sim.processes[self.sim.leader_index(META_GROUP)?].id;
+        let (controller, _) = self.controllers.get(&leader)?;
+        Some(controller.upgrade()?.intent().is_rebalancing)
     }
 
     /// The command is lost if the meta group has no leader.

@@ -27,8 +27,8 @@ impl OperatorCommand {
     ) -> Result<(), PlacementError> {
         let is_empty = |node| meta.shard().meta(|meta| meta.placement().shards_on(node).is_empty());
         let command = match self {
-            Self::Drain(node) => return controller.begin_drain(node, false).await,
-            Self::EndDrain(node) => return controller.end_drain(node).await,
+            Self::Drain(node) => return controller.begin_drain(&[node].into(), false).await,
+            Self::EndDrain(node) => return controller.end_drain(&[node].into()).await,
             Self::Remove(node) if is_empty(node) => return controller.remove_node(node).await,
             Self::Remove(_) => return Ok(()),
             Self::Rebalance => return controller.begin_rebalance(false).await,

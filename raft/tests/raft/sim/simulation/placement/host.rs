@@ -10,7 +10,7 @@ use switchboard_controller::{
     ControllerHost, MoveStepReport, MoveStepRequest, NodeFault, NodeReport, ReplacementForecast,
     ResourceBytes, take_move_step,
 };
-use switchboard_raft::{Node, NodeId, Sickness};
+use switchboard_raft::{Node, NodeId, NodeMemoryLimit, Sickness};
 use tokio::sync::oneshot;
 
 use crate::sim::network::{NodeJob, SimMessage, SimNetwork};
@@ -30,11 +30,19 @@ pub(super) enum Unfitness {
 /// The nodes with a small disk. Each is almost full while it has more replicas than its number here.
 pub(super) type SmallDisks = Arc<Mutex<BTreeMap<NodeId, usize>>>;
 
+/// What the nodes report of their values. A node without a limit here tells none.
+#[derive(Clone, Default)]
+pub(super) struct ValueSizes {
+    pub(super) limits: BTreeMap<NodeId, u64>,
+    pub(super) shard_bytes: BTreeMap<u32, u64>,
+}
+
 pub(super) struct SimHost {
     pub(super) node: Node,
     pub(super) network: SimNetwork,
     pub(super) unfitness: Option<Unfitness>,
     pub(super) small_disks: SmallDisks,
+    pub(super) value_sizes: Arc<Mutex<ValueSizes>>,
 }
 
 impl SimHost {
@@ -55,10 +63,14 @@ impl ControllerHost for SimHost {
     fn poll_node(&self, id: NodeId) -> BoxFuture<'_, Option<NodeReport>> {
         let unfitness = if id == UNFIT_NODE { self.unfitness } else { None };
         let replicas_max = self.small_disks.lock().get(&id).copied();
+        let sizes = self.value_sizes.lock().clone();
         Box::pin(self.call(id, move |node| async move {
-            let mut report = NodeReport::default();
+            let value_limit = sizes.limits.get(&id).copied().map(NodeMemoryLimit::fixed);
+            let mut report = NodeReport { value_limit, ..NodeReport::default() };
             for (shard, replica) in (0..).zip(node.shard_table().iter()) {
-                report.replicas.extend(replica.as_ref().map(|_| (shard, REPLICA_SIZE)));
+                let values = sizes.shard_bytes.get(&shard).copied().unwrap_or(REPLICA_SIZE.values);
+                let size = ResourceBytes { values, ..REPLICA_SIZE };
+                report.replicas.extend(replica.as_ref().map(|_| (shard, size)));
             }
             if let Some(replicas_max) = replicas_max {
                 report.limits.disk = 1 + replicas_max as u64 * REPLICA_SIZE.disk;

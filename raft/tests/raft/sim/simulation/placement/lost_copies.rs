@@ -183,7 +183,10 @@ fn run_seed(
     run_on_three_nodes(config(seed), |simulation| run(&mut ControlledCluster::create(simulation)?))
 }
 
-fn assert_seeds_pass(test: &str, run: impl Fn(&mut ControlledCluster<'_>) -> CheckResult) {
+pub(super) fn assert_seeds_pass(
+    test: &str,
+    run: impl Fn(&mut ControlledCluster<'_>) -> CheckResult,
+) {
     for seed in seeds_from_env() {
         if let Err(violation) = run_seed(seed, &run) {
             panic!("{violation}\n{}", format_repeat_command(test, config(seed)));
