@@ -185,23 +185,25 @@ impl Controller {
     pub async fn observe(&self) -> PlacementView {
         let members = self.node.known_nodes();
         let reports = join_all(members.iter().map(|it| self.host.poll_node(it.node_id))).await;
+        let leader = self.node.meta().leader();
         let intent = self.intent();
         let mut observer = self.observer.lock();
         self.read_meta(|meta| {
             for (member, report) in members.iter().zip(reports) {
                 observer.record(meta, member, report, self.node.agreed_outage(member.node_id));
             }
-            observer.build_view(meta, intent, self.replace_after)
+            observer.build_view(meta, leader, intent, self.replace_after)
         })
     }
 
     /// The view by the last poll. `None` if that has missed a member.
     fn latest_view(&self) -> Option<PlacementView> {
+        let leader = self.node.meta().leader();
         let intent = self.intent();
         let observer = self.observer.lock();
         self.read_meta(|meta| {
             let is_complete = observer.has_polled_all(meta);
-            is_complete.then(|| observer.build_view(meta, intent, self.replace_after))
+            is_complete.then(|| observer.build_view(meta, leader, intent, self.replace_after))
         })
     }
 

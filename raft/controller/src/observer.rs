@@ -108,17 +108,19 @@ impl NodeObserver {
     pub(crate) fn build_view(
         &self,
         meta: &MetaState,
+        leader: Option<NodeId>,
         intent: PlacementIntent,
         replace_after: Duration,
     ) -> PlacementView {
         let describe = |member| self.describe_node(meta, member, replace_after);
-        let nodes = meta.nodes().map(|member| (member.node_id, describe(member)));
+        let nodes = BTreeMap::from_iter(meta.nodes().map(|it| (it.node_id, describe(it))));
+        let leader = leader.and_then(|leader| nodes.get(&leader));
         let shards = (0..meta.shards()).filter_map(|it| Some((it, self.describe_shard(meta, it)?)));
         let mut view = PlacementView {
             version: meta.placement().version(),
-            ignores_sizes: false,
+            ignores_sizes: leader.is_some_and(|leader| leader.is_of_old_release),
             intent,
-            nodes: nodes.collect(),
+            nodes,
             shards: shards.collect(),
             suspected_partition: Vec::new(),
         };
@@ -156,6 +158,7 @@ impl NodeObserver {
             is_lost: false,
             limits: report.map(|report| report.limits).unwrap_or_default(),
             value_limit: report.and_then(|report| report.value_limit),
+            is_of_old_release: report.is_some_and(|report| report.is_of_old_release),
         }
     }
 

@@ -58,6 +58,8 @@ pub(crate) struct PlacementNode {
     pub(crate) is_lost: bool,
     pub(crate) limits: ResourceBytes,
     pub(crate) value_limit: Option<NodeMemoryLimit>,
+    /// The node runs release 0.7.0, whose controller counts replicas.
+    pub(crate) is_of_old_release: bool,
 }
 
 impl PlacementNode {
@@ -94,8 +96,8 @@ impl PlacementShard {
 #[derive(Clone, Debug, Default)]
 pub struct PlacementView {
     pub version: u64,
-    /// Plans count replicas, as the controller of release 0.7.0 does.
-    pub ignores_sizes: bool,
+    /// Plans count replicas, because the controller that would carry them out does.
+    pub(crate) ignores_sizes: bool,
     pub(crate) intent: PlacementIntent,
     pub(crate) nodes: BTreeMap<NodeId, PlacementNode>,
     pub(crate) shards: BTreeMap<u32, PlacementShard>,

@@ -36,6 +36,7 @@ use crate::{
     errors,
     inspection::status::NodeStatuses,
     limits,
+    view::summary::is_of_old_release,
 };
 
 pub(crate) use switchboard_controller::PlacementLock;
@@ -260,7 +261,9 @@ impl Placement {
         &self,
         request: v1::DrainNodesRequest,
     ) -> Result<u64, Status> {
-        if let Some(leader) = self.statuses.find_old_meta_leader().await {
+        if let Some(leader) = self.replicas.meta().leader()
+            && self.statuses.poll_status(leader).await.is_some_and(|it| is_of_old_release(&it))
+        {
             let message = format!(
                 "node {leader} leads the meta group, and its release drains one node at a time: \
                  upgrade it, or drain the nodes one by one"
@@ -299,8 +302,7 @@ impl Placement {
 
     /// Plans the moves that empty a member. Fails if some of its replicas have nowhere to go.
     pub async fn plan_drain(&self, node_id: NodeId) -> Result<Vec<ReplicaMove>, Status> {
-        let mut view = self.controller.observe().await;
-        view.ignores_sizes = self.statuses.find_old_meta_leader().await.is_some();
+        let view = self.controller.observe().await;
         checks::plan_drain(view, &[node_id].into(), false).map_err(errors::from_placement_error)
     }
 

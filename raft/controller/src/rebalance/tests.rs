@@ -149,6 +149,11 @@ fn equal_nodes_with_similar_shards_get_the_plan_that_counts_replicas() {
 #[test]
 fn a_plan_that_must_count_replicas_warns_of_the_room_that_it_loses() {
     let mut view = sized_cluster(&[1280, 1280, 1280, 63], "", &[0; 8]);
+    view.node(2).is_of_old_release = true;
+    let plan = rebalance(&mut view);
+    assert!(plan.rounds.is_empty(), "a newer leader uses what the old node reports");
+    assert!(plan.remarks.last().unwrap().contains("first upgrade node 2"));
+
     view.ignores_sizes = true;
     let plan = rebalance(&mut view);
     assert_eq!(count_replicas(&view), [6; 4]);
@@ -200,7 +205,7 @@ fn a_split_is_advised_if_it_gives_clearly_more_room() {
     };
     assert_eq!(advise(&[300; 4], &[0; 2]), Some((2, 400)));
     assert_eq!(advise(&[300; 4], &[0; 4]), None);
-    assert_eq!(advise(&[300; 6], &[200, 2, 2, 2]), Some((2, 600)));
+    assert_eq!(advise(&[300; 6], &[200, 2, 2, 2]), Some((2, 583)));
     assert_eq!(advise(&[300, 300, 300, 10], &[0]), None);
 }
 

@@ -22,7 +22,7 @@ pub(crate) async fn watch_memory_alarm(
         sleep(ALARM_CHECK_INTERVAL).await;
         let has_alarm = values.memory_alarms().any(|(name, _)| name == MEMORY_ALARM);
         if has_alarm {
-            statuses.set_rebalance_gain(find_gain(&statuses, &controller).await);
+            statuses.set_rebalance_gain(find_gain(&controller).await);
             sleep(ADVICE_AGE_MAX - ALARM_CHECK_INTERVAL).await;
         } else {
             statuses.set_rebalance_gain(None);
@@ -30,12 +30,11 @@ pub(crate) async fn watch_memory_alarm(
     }
 }
 
-async fn find_gain(statuses: &NodeStatuses, controller: &Controller) -> Option<RoomChange> {
+async fn find_gain(controller: &Controller) -> Option<RoomChange> {
     if controller.intent().is_rebalancing {
         return None;
     }
-    let mut view = controller.observe().await;
-    view.ignores_sizes = statuses.find_old_meta_leader().await.is_some();
+    let view = controller.observe().await;
     let plan = spawn_blocking(move || plan_rebalance(view, false)).await.ok()?;
     plan.room.filter(|room| room.is_gain())
 }

@@ -17,7 +17,7 @@ use switchboard_api::v1::{
     self, CatchUpStatus, catch_up_status::Phase, list_nodes_response, list_shards_response as list,
 };
 use switchboard_controller::RoomChange;
-use switchboard_engine::{FormatFeature, NodeInfo, NodeState, ShardRange};
+use switchboard_engine::{NodeInfo, NodeState, ShardRange};
 use switchboard_node::{
     ClusterHistory, EventKind, Forwarder, Leaders, NodeHealth, NodeValues, PeerNodes, Replicas,
     StoreNode, describe_alarm, estimate_memory, hex, node_infos,
@@ -380,15 +380,6 @@ impl NodeStatuses {
     pub async fn poll_status(&self, node: NodeId) -> Option<v1::StatusResponse> {
         let status = self.ask_status(node);
         tokio::time::timeout(limits::STATUS_TIMEOUT, status).await.ok()?.ok()
-    }
-
-    /// The leader of the meta group, if it runs release 0.7.0. Its controller counts replicas, and
-    /// drains one node at a time.
-    pub(crate) async fn find_old_meta_leader(&self) -> Option<NodeId> {
-        let leader = self.replicas.meta().leader()?;
-        let status = self.poll_status(leader).await?;
-        // That release is the last one that cannot read this feature's format.
-        (!FormatFeature::CallMarks.is_in(status.format_newest)).then_some(leader)
     }
 
     /// Lists every shard, with the status reported by each node that hosts one of its replicas.

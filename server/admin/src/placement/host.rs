@@ -20,7 +20,7 @@ use crate::{
     cluster::call_marks::{compute_mark_id, leave_mark},
     errors,
     inspection::status::NodeStatuses,
-    view::summary::find_sickness,
+    view::summary::{find_sickness, is_of_old_release},
 };
 
 pub(crate) struct ServerHost {
@@ -120,6 +120,7 @@ fn node_report(status: &v1::StatusResponse) -> NodeReport {
     let value_bytes_max = Some(status.node_value_bytes_max).filter(|bytes| *bytes > 0);
     NodeReport {
         fault,
+        is_of_old_release: is_of_old_release(status),
         value_limit: value_bytes_max.map(|bytes| NodeMemoryLimit::new(machine_bytes, bytes)),
         limits: ResourceBytes {
             values: status.node_value_bytes_max,

@@ -187,21 +187,12 @@ impl Placement {
         is_forced: bool,
     ) -> Result<v1::PlanRebalanceResponse, Status> {
         self.read_points.catch_up_with_leader(self.replicas.meta()).await?;
-        let (mut view, old_leader) =
-            tokio::join!(self.controller.observe(), self.statuses.find_old_meta_leader());
-        // The leader makes the moves by its own rules.
-        view.ignores_sizes = old_leader.is_some();
+        let view = self.controller.observe().await;
         let placement_version = view.version;
         // With thousands of shards, the plan takes too long for an event loop.
         let planned = spawn_blocking(move || plan_rebalance(view, is_forced)).await;
-        let RebalancePlan { rounds, obstacles, room, mut remarks, split } =
+        let RebalancePlan { rounds, obstacles, room, remarks, split } =
             planned.map_err(|error| errors::internal(error.to_string()))?;
-        remarks.extend(old_leader.map(|leader| {
-            format!(
-                "node {leader} leads the meta group, and its release counts replicas instead of their \
-                 sizes: upgrade it first if the nodes or the shards differ in size"
-            )
-        }));
         let mut rounds =
             rounds.into_iter().map(|round| round.into_iter().map(replica_move_message));
         let split_advice = match split {

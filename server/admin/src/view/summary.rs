@@ -3,6 +3,7 @@
 
 use serde::Serialize;
 use switchboard_api::v1::{self, catch_up_status::Phase, list_nodes_response::Node};
+use switchboard_engine::FormatFeature;
 
 use crate::{inspection::status::replica_status, limits::LAG_ATTENTION_ENTRIES};
 
@@ -124,6 +125,12 @@ pub fn find_node_fault(node: &Node) -> Option<&'static str> {
     }
     let Some(status) = &node.status else { return Some("unreachable") };
     status.disk_almost_full.then_some("disk almost full").or(find_sickness(status))
+}
+
+/// True for release 0.7.0, the last one that cannot read the format with the marks of calls.
+#[must_use]
+pub fn is_of_old_release(status: &v1::StatusResponse) -> bool {
+    !FormatFeature::CallMarks.is_in(status.format_newest)
 }
 
 pub(crate) fn find_sickness(status: &v1::StatusResponse) -> Option<&'static str> {

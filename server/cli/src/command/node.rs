@@ -18,7 +18,9 @@ use switchboard_store::view::{ClusterView, NodeView};
 use tokio::time::timeout;
 
 use super::{cluster_poll::ClusterState, store_client::StoreArgs};
-use crate::command::moves::{MoveProgress, PlacementGoal, count_replicas, print_obstacles};
+use crate::command::moves::{
+    MoveProgress, PlacementGoal, count_replicas, fetch_plan, print_obstacles,
+};
 
 /// How long `node add` waits for the plan on which its advice rests.
 const ADVICE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -184,7 +186,7 @@ impl NodeAddArgs {
             print_obstacles(&client).await;
         }
         let remarks = if !self.lost_disk || replicas == 0 {
-            let plan = timeout(ADVICE_TIMEOUT, client.plan_rebalance()).await;
+            let plan = timeout(ADVICE_TIMEOUT, fetch_plan(&client, false)).await;
             advise_on_node(self.id, replicas, plan.ok().and_then(Result::ok))
         } else if self.wait {
             Vec::new()
@@ -243,7 +245,7 @@ fn print_change(
     remarks: &[String],
 ) -> Result<(), CommandError> {
     let placement_version_str = placement_version.to_string();
-    let change = object! { node_id, state, placement_version, placement_version_str, remarks: remarks.to_vec() };
+    let change = object! { node_id, state, placement_version, placement_version_str, remarks };
     output.print(&change, |_| {
         let mut table = table(["node", "state", "placement"]);
         table.add_row(row![node_id, state, placement_version]);

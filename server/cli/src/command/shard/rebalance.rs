@@ -18,7 +18,7 @@ use super::plan::list_remarks;
 use crate::command::confirmation::ask_yes_or_no;
 use crate::command::moves::{
     MoveProgress, PlacementGoal, PlannedMove, ask_patiently, build_move_table, count_replicas,
-    shard_bytes,
+    fetch_plan, shard_bytes,
 };
 use crate::command::store_client::{StoreArgs, wait_for_ctrl_c};
 use crate::limits::MOVES_POLL_INTERVAL;
@@ -215,7 +215,7 @@ impl RebalanceState {
     async fn fetch(client: &Client, force: bool) -> Result<Self, Error> {
         // In this order, a move that ends meanwhile is listed although it is done, and none is missed.
         let mut running = client.list_moves().await?;
-        let plan = client.plan_rebalance_with(v1::PlanRebalanceRequest { force }).await?;
+        let plan = fetch_plan(client, force).await?;
         running.extend(client.list_moves().await?);
         let running = Vec::from_iter(BTreeSet::from_iter(running.iter().map(PlannedMove::from)));
         let (nodes, map) = tokio::try_join!(client.list_nodes(), client.shard_map())?;

@@ -43,8 +43,8 @@ impl ControlledCluster<'_> {
                 return Ok(move_ids.len());
             }
         }
-        let failure = violation("end of a rebalance", format!("{} moves so far", move_ids.len()));
-        failure.map(|()| move_ids.len())
+        let details = format!("{} moves so far", move_ids.len());
+        Err(Violation { invariant: "end of a rebalance", details })
     }
 
     fn check_smallest_node_is_empty(&mut self) -> CheckResult {
