@@ -1,9 +1,9 @@
 //! Plans which replicas move, as a pure function of the view.
 //!
 //! The goals, in this order: no copy is missing; draining nodes are empty; full nodes have room; no copy is
-//! surplus; the replicas of a shard are in as many zones as possible; all nodes are equally full. Each move
-//! improves one goal and harms no earlier one, so planning terminates. A round has at most one move for
-//! each shard.
+//! surplus; the replicas of a shard are in as many zones as possible; all nodes are equally full. Each
+//! move improves one goal and harms no earlier one, so planning terminates. A round has at most one move
+//! for each shard.
 
 #[cfg(test)]
 mod tests;
