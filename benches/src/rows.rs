@@ -91,7 +91,6 @@ pub fn find_row(name: &str) -> Result<&'static ReportRow> {
 pub fn run_probe(name: &str, arguments: &str) -> Result<()> {
     match name {
         "session-map" => print_figures(arguments, session_map::measure_map),
-        "bare-inserts" => print_figures(arguments, session_map::measure_bare_inserts),
         "checkpoint-write" => print_figures(arguments, recovery::write_checkpoint),
         "checkpoint-load" => print_figures(arguments, recovery::load_checkpoint),
         "store-prepare" => print_figures(arguments, recovery::prepare_store),

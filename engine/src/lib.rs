@@ -90,8 +90,6 @@ pub use device::DeviceId;
 #[doc(hidden)]
 pub use machine_memory::{MachineMemory, MemorySample};
 #[doc(hidden)]
-pub use state::BareUserMap;
-#[doc(hidden)]
 pub use storage::owner;
 #[doc(inline)]
 pub use store::directory;

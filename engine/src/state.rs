@@ -43,7 +43,6 @@ pub use header::{HandOver, HandOverPhase};
 pub(crate) use marks::MarkBuckets;
 pub(crate) use messaging::access::AccessTable;
 pub use messaging::access::{AccessMarks, AccessStatus, SenderAccess, StoredReport};
-pub use messaging::bare_map::BareUserMap;
 pub(crate) use messaging::dedup::{
     Dedup, DedupEntry, DedupIndex, DedupWindow, decode_dedup, decode_dedup_index, decode_ids,
     encode_dedup, encode_dedup_index, encode_ids,

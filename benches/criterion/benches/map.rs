@@ -1,14 +1,12 @@
 //! The session map, compared with hash maps that could replace it: random look-ups among a million
-//! users with two devices, and inserts. All of them run on one thread.
-
-use std::time::{Duration, Instant};
+//! users with two devices. All of them run on one thread.
 
 use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, Criterion, Throughput, criterion_group, criterion_main};
 use switchboard_benches::peers::session_tables::{DashMap, LockedMaps, Papaya, Scc, SessionTable};
 use switchboard_benches::workload::{
     ShardDriver,
-    messenger_users::{device_number, fill_bare_map, sign_up_all},
+    messenger_users::{device_number, sign_up_all},
     mix, sized_user,
 };
 use switchboard_engine::Rules;
@@ -16,17 +14,8 @@ use switchboard_engine::Rules;
 #[global_allocator]
 static ALLOCATOR: switchboard_allocator::Allocator = switchboard_allocator::Allocator;
 
-/// Users in the map during look-ups.
 const USERS: u64 = 1_000_000;
 const BATCH_USERS: usize = 64;
-/// Users inserted in each iteration of the insert benchmark.
-const INSERTS: u64 = 100_000;
-
-fn new_filled_table<const N: usize, T: SessionTable<N>>(sessions: u64) -> T {
-    let table = T::presized(sessions as usize);
-    table.fill(sessions);
-    table
-}
 
 fn new_driver() -> (tempfile::TempDir, ShardDriver) {
     let dir = tempfile::tempdir().expect("a directory");
@@ -55,7 +44,8 @@ fn bench_table_lookup<const N: usize, T: SessionTable<N>>(
     group: &mut BenchmarkGroup<'_, WallTime>,
     name: &str,
 ) {
-    let table: T = new_filled_table(USERS);
+    let table = T::presized(USERS as usize);
+    table.fill(USERS);
     bench_lookup(group, name, |user, device| table.connection_of(user, device));
 }
 
@@ -88,50 +78,5 @@ fn bench_lookups<const N: usize>(criterion: &mut Criterion) {
     group.finish();
 }
 
-fn bench_table_inserts<const N: usize, T: SessionTable<N>>(
-    group: &mut BenchmarkGroup<'_, WallTime>,
-    name: &str,
-) {
-    group.bench_function(name, |bencher| {
-        bencher.iter_custom(|iterations| {
-            let mut total = Duration::ZERO;
-            for _ in 0..iterations {
-                let started = Instant::now();
-                let table: T = new_filled_table(INSERTS);
-                total += started.elapsed();
-                drop(table);
-            }
-            total
-        });
-    });
-}
-
-fn bench_inserts<const N: usize>(criterion: &mut Criterion) {
-    let mut group = criterion.benchmark_group(format!("map/insert, names of {N} bytes"));
-    group.throughput(Throughput::Elements(INSERTS)).sample_size(10);
-    group.bench_function("switchboard", |bencher| {
-        bencher.iter_custom(|iterations| {
-            let mut total = Duration::ZERO;
-            for _ in 0..iterations {
-                let started = Instant::now();
-                let _map = fill_bare_map::<N>(INSERTS);
-                total += started.elapsed();
-            }
-            total
-        });
-    });
-    bench_table_inserts::<N, LockedMaps<N>>(&mut group, "64 locks around hashbrown");
-    bench_table_inserts::<N, Papaya<N>>(&mut group, "papaya");
-    bench_table_inserts::<N, DashMap<N>>(&mut group, "dashmap");
-    bench_table_inserts::<N, Scc<N>>(&mut group, "scc");
-    group.finish();
-}
-
-criterion_group!(
-    benches,
-    bench_lookups::<16>,
-    bench_lookups::<36>,
-    bench_inserts::<16>,
-    bench_inserts::<36>
-);
+criterion_group!(benches, bench_lookups::<16>, bench_lookups::<36>);
 criterion_main!(benches);

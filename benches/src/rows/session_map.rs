@@ -10,7 +10,6 @@
 //! - *throughput*: two threads that look up random names.
 //! - *batch*: like *throughput*, but with 64 names per call and both sessions of each. Peers have no
 //!   such call and look up one session at a time.
-//! - *insert*: one thread builds whole users and inserts them into a bare map, without commands.
 //! - *growth*: with a quarter and a sixteenth of the users.
 //!
 //! The targets refer to the best peer for each figure. The peers are presized, and Switchboard's map is not.
@@ -27,7 +26,7 @@ use crate::peers::session_tables::{LockedMaps, SessionTable};
 use crate::peers::{NotInstalled, PeerOutcome};
 use crate::probe;
 use crate::run::{BenchRun, create_scratch_dir};
-use crate::workload::messenger_users::{device_number, fill_bare_map, sign_up_all};
+use crate::workload::messenger_users::{device_number, sign_up_all};
 use crate::workload::{ShardDriver, mix, sized_user};
 
 const USERS: u64 = 10_000_000;
@@ -58,7 +57,6 @@ pub(super) struct MapFigures {
     lookup_ns: f64,
     lookups_per_second: f64,
     batched_per_second: f64,
-    insert_ns: f64,
 }
 
 pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
@@ -119,13 +117,11 @@ fn build_compared_entries(
     let threads = format!("look-ups on {THREADS} threads");
     let batch = rate("C1.batch", format!("{threads}, 64 per call"), own.batched_per_second);
     let throughput = rate("C1.throughput", threads, own.lookups_per_second);
-    let insert = cost("C1.insert", "bare insert of a user", own.insert_ns, "ns");
     [
         compare(&bytes, peers, |map| map.bytes, |best| best.target_times_peer(0.85)),
         compare(&lookup, peers, |map| map.lookup_ns, |best| best.target_peer_divided_by(0.8)),
         compare(&throughput, peers, |map| map.lookups_per_second, |best| best),
         compare(&batch, peers, |map| map.batched_per_second, |best| best.target_times_peer(1.2)),
-        compare(&insert, peers, |map| map.insert_ns, |best| best.target_times_peer(1.0)),
     ]
     .concat()
 }
@@ -188,8 +184,6 @@ fn measure_named_map<const N: usize>(arguments: &MapArguments) -> Result<MapFigu
 
 fn measure_shard<const N: usize>(arguments: &MapArguments) -> Result<MapFigures> {
     let MapArguments { users, lookups, .. } = *arguments;
-    // In a process of its own, the bare map gets fresh memory like a peer, and leaves none behind.
-    let insert_seconds = probe::run("bare-inserts", arguments)?;
     let scratch = create_scratch_dir(&arguments.dir)?;
     let mut driver = ShardDriver::new(scratch.path(), Rules::default(), false)?;
     let before = own_anonymous_bytes()?;
@@ -197,15 +191,9 @@ fn measure_shard<const N: usize>(arguments: &MapArguments) -> Result<MapFigures>
     let bytes = own_anonymous_bytes()?.saturating_sub(before);
     let shard: &Shard = driver.shard();
     let connection_of = |name: &[u8; N], device| Some(shard.session(name, device)?.connection_id);
-    let figures = measure_lookups(arguments, bytes, insert_seconds, &connection_of)?;
+    let figures = measure_lookups(arguments, bytes, &connection_of)?;
     let seconds = run_threads(|thread| look_up_batches::<N>(thread, users, lookups, shard))?;
     Ok(MapFigures { batched_per_second: (THREADS * lookups) as f64 / seconds, ..figures })
-}
-
-/// Returns the seconds for all inserts.
-pub(super) fn measure_bare_inserts(arguments: &MapArguments) -> Result<f64> {
-    let fill = if arguments.has_long_names { fill_bare_map::<36> } else { fill_bare_map::<16> };
-    Ok(timed(|| Ok(fill(arguments.users)))?.1)
 }
 
 fn measure_table<const N: usize, T: SessionTable<N>>(
@@ -213,21 +201,15 @@ fn measure_table<const N: usize, T: SessionTable<N>>(
 ) -> Result<MapFigures> {
     let before = own_anonymous_bytes()?;
     let table = T::presized(arguments.users as usize);
-    let ((), insert_seconds) = timed(|| {
-        table.fill(arguments.users);
-        Ok(())
-    })?;
+    table.fill(arguments.users);
     let bytes = own_anonymous_bytes()?.saturating_sub(before);
-    measure_lookups(arguments, bytes, insert_seconds, &|name, device| {
-        table.connection_of(name, device)
-    })
+    measure_lookups(arguments, bytes, &|name, device| table.connection_of(name, device))
 }
 
 /// Measures look-ups in a filled map. `batched_per_second` is set to the rate of single look-ups.
 fn measure_lookups<const N: usize, L>(
     arguments: &MapArguments,
     bytes: u64,
-    insert_seconds: f64,
     connection_of: &L,
 ) -> Result<MapFigures>
 where
@@ -242,7 +224,6 @@ where
         lookup_ns: lookup_seconds * 1e9 / lookups as f64,
         lookups_per_second,
         batched_per_second: lookups_per_second,
-        insert_ns: insert_seconds * 1e9 / users as f64,
     })
 }
 

@@ -3,8 +3,7 @@
 
 use bytes::Bytes;
 use switchboard_engine::{
-    BareUserMap, Claim, Command, DeviceId, PublishKeys, SessionRecord, SetDeviceList,
-    SetListedDevices,
+    Claim, Command, DeviceId, PublishKeys, SessionRecord, SetDeviceList, SetListedDevices,
 };
 
 use super::{DEVICE_LIST_BYTES, ONE_TIME_KEYS, PUBLIC_KEY_BYTES, STAMP_MS, mix, sized_user};
@@ -70,16 +69,4 @@ pub fn sign_up<const N: usize>(
 /// The commands that sign up `count` users with two devices.
 pub fn sign_up_all<const N: usize>(count: u64) -> impl Iterator<Item = Command> {
     (0..count).flat_map(|n| sign_up::<N>(n, 2, Some(LIST_OF_TWO)))
-}
-
-/// Inserts the same users without commands.
-pub fn fill_bare_map<const N: usize>(count: u64) -> BareUserMap {
-    let map = BareUserMap::default();
-    for n in 0..count {
-        assert!(
-            map.insert(&sized_user::<N>(n), &sessions(n), PUSH_TOKEN, LIST_OF_TWO),
-            "user {n} exists"
-        );
-    }
-    map
 }

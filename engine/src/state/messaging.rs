@@ -19,7 +19,6 @@
 //! | `user_map` | all users of a shard; session look-ups without a lock |
 
 pub(super) mod access;
-pub(super) mod bare_map;
 pub(super) mod dedup;
 pub(super) mod device_keys;
 mod device_rules;

@@ -159,7 +159,8 @@ impl UserMap {
         &self,
         name: &[u8],
     ) -> (MutexGuard<'_, Option<Box<BucketContents>>>, HotRecord<'_>) {
-        let key = self.begin_prefetch(name);
+        let key = self.key(name);
+        self.session_index.prefetch_entry(key);
         let guard = self.buckets[key.hashes.bucket()].lock();
         let (_, record) = self.session_index.find(key);
         (guard, record)
@@ -220,12 +221,6 @@ impl UserMap {
     /// The gateway id and the incarnation of all sessions. No user is visited.
     pub(crate) fn session_gateways(&self) -> BTreeSet<(u32, u64)> {
         self.session_index.gateways.list()
-    }
-
-    /// Adds a user, and takes its mailboxes. Returns false, and changes nothing, if the user exists.
-    pub(crate) fn insert(&self, key: HashedName<'_>, user: &mut UserRecord<'_>) -> bool {
-        let acquire = |origin| self.session_index.gateways.acquire(origin, 1);
-        self.lock_bucket(key.hashes.bucket()).write(key, |writer| writer.create(user, acquire))
     }
 }
 
@@ -320,14 +315,6 @@ type PerUser<T> = SmallVec<[T; PREFETCH_COMMANDS]>;
 /// Each link is usually a cache miss, and its address is known only after the link before it. So each
 /// step has a loop of its own over all users.
 impl UserMap {
-    /// Hashes a name, and prefetches its index entry.
-    #[inline]
-    pub(crate) fn begin_prefetch<'a>(&self, name: &'a [u8]) -> HashedName<'a> {
-        let key = self.key(name);
-        self.session_index.prefetch_entry(key);
-        key
-    }
-
     /// Prefetches these users, some at a time.
     pub(crate) fn prefetch_names(&self, names: &[&[u8]]) {
         for names in names.chunks(PREFETCH_COMMANDS) {

@@ -18,8 +18,8 @@ fn allocated_bytes(map: &UserMap) -> usize {
 /// What the same users take in a new map.
 fn fresh_bytes(map: &UserMap) -> usize {
     let fresh = UserMap::new(&[3; 16]);
-    for (name, mut user) in collect_users(map) {
-        fresh.insert(fresh.key(&name), &mut user);
+    for (name, user) in collect_users(map) {
+        replace_user(&fresh, &name, user);
     }
     allocated_bytes(&fresh)
 }

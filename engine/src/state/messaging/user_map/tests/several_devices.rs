@@ -7,7 +7,7 @@ fn users_with_any_number_of_devices_are_found_without_a_lock() {
     let map = UserMap::new(&[3; 16]);
     let mut model = UsersByName::new();
     for (devices, name) in (1..=40).cycle().zip(names_of_first_bucket(&map, 500)) {
-        assert!(map.insert(map.key(&name), &mut build_user(1 + devices % 3, 1)));
+        replace_user(&map, &name, build_user(1 + devices % 3, 1));
         model.insert(name, build_user(devices, 5));
     }
     model.iter().for_each(|(name, user)| replace_user(&map, name, user.clone()));
