@@ -3,6 +3,9 @@
 //! A read first waits for its turn, which costs no thread and no buffer. Then the caller's thread
 //! allocates the buffer for the result, and lends it to the pool. An allocator keeps megabytes for
 //! each size that a thread has used, so buffers of the pool's own would multiply that memory.
+//!
+//! That needs a caller who polls its future when the turn has come. The futures of an embedded store
+//! belong to the program, which may leave them unpolled. So those reads start by themselves.
 
 use std::{
     cell::RefCell,
@@ -78,7 +81,13 @@ struct PoolState {
 
 struct WaitingRead {
     slots: usize,
-    waker: Waker,
+    start: ReadStart,
+}
+
+/// What starts a read once it has its slots.
+enum ReadStart {
+    Caller(Waker),
+    Job(ReadJob),
 }
 
 /// A read's place in the queue, and then its slots.
@@ -98,20 +107,30 @@ impl ReadPool {
     ) -> T {
         let turn = ReadTurn::join(&self.0, bytes);
         turn.wait().await;
-        let buffer = BytesMut::with_capacity(bytes.min(READ_THREADS_MAX * READ_SLOT_BYTES));
-        let (sender, result) = async_channel::bounded(1);
-        self.0.start(Box::new(move || {
-            LENT_BUFFER.set(buffer);
-            let outcome = panic::catch_unwind(AssertUnwindSafe(read));
-            LENT_BUFFER.take();
-            // Sending fails if the caller has left.
-            drop(sender.try_send(outcome));
-            drop(turn);
-        }));
-        match result.recv().await {
-            Ok(outcome) => outcome.unwrap_or_else(|payload| panic::resume_unwind(payload)),
-            Err(_) => unreachable!("the job sends its outcome, also after a panic"),
+        let buffer = allocate_buffer(bytes);
+        let (job, result) = build_job(turn, move || buffer, read);
+        self.0.start(job);
+        result.await
+    }
+
+    /// Like [`Self::run`], but the read starts in its turn even if nothing polls the future. So an
+    /// unpolled future holds up no other read.
+    pub(crate) fn spawn<T: Send + 'static, F: FnOnce() -> T + Send + 'static>(
+        &self,
+        bytes: usize,
+        read: F,
+    ) -> impl Future<Output = T> + use<T, F> {
+        let turn = ReadTurn::join(&self.0, bytes);
+        let ticket = turn.ticket;
+        let (job, result) = build_job(turn, move || allocate_buffer(bytes), read);
+        let mut state = self.0.state.lock();
+        if let Some(waiting) = state.waiting.get_mut(&ticket) {
+            waiting.start = ReadStart::Job(job);
+        } else {
+            drop(state);
+            self.0.start(job);
         }
+        result
     }
 
     /// The number of reads that wait for their turn.
@@ -119,6 +138,36 @@ impl ReadPool {
     pub fn count_waiting(&self) -> usize {
         self.0.state.lock().waiting.len()
     }
+}
+
+fn allocate_buffer(bytes: usize) -> BytesMut {
+    BytesMut::with_capacity(bytes.min(READ_THREADS_MAX * READ_SLOT_BYTES))
+}
+
+/// Returns the job that runs `read` and then ends its turn, and the result of that job.
+fn build_job<T: Send + 'static>(
+    turn: ReadTurn,
+    get_buffer: impl FnOnce() -> BytesMut + Send + 'static,
+    read: impl FnOnce() -> T + Send + 'static,
+) -> (ReadJob, impl Future<Output = T>) {
+    let (sender, outcome) = async_channel::bounded(1);
+    let job = move || {
+        if !sender.is_closed() {
+            LENT_BUFFER.set(get_buffer());
+            let outcome = panic::catch_unwind(AssertUnwindSafe(read));
+            LENT_BUFFER.take();
+            // Sending fails if the caller has left.
+            drop(sender.try_send(outcome));
+        }
+        drop(turn);
+    };
+    let result = async move {
+        match outcome.recv().await {
+            Ok(outcome) => outcome.unwrap_or_else(|payload| panic::resume_unwind(payload)),
+            Err(_) => unreachable!("the job sends its outcome, also after a panic"),
+        }
+    };
+    (Box::new(job), result)
 }
 
 impl Drop for ReadPool {
@@ -175,17 +224,17 @@ impl PoolShared {
 }
 
 impl PoolState {
-    /// Gives the free slots to the oldest waiting reads, and returns their wakers.
-    fn grant_slots(&mut self) -> Vec<Waker> {
-        let mut wakers = Vec::new();
+    /// Gives the free slots to the oldest waiting reads, which the caller then starts.
+    fn grant_slots(&mut self) -> Vec<ReadStart> {
+        let mut starts = Vec::new();
         while let Some(oldest) = self.waiting.first_entry()
             && self.used_slots + oldest.get().slots <= READ_THREADS_MAX
         {
             let granted = oldest.remove();
             self.used_slots += granted.slots;
-            wakers.push(granted.waker);
+            starts.push(granted.start);
         }
-        wakers
+        starts
     }
 }
 
@@ -198,7 +247,8 @@ impl ReadTurn {
         if state.waiting.is_empty() && state.used_slots + slots <= READ_THREADS_MAX {
             state.used_slots += slots;
         } else {
-            state.waiting.insert(ticket, WaitingRead { slots, waker: Waker::noop().clone() });
+            let start = ReadStart::Caller(Waker::noop().clone());
+            state.waiting.insert(ticket, WaitingRead { slots, start });
         }
         Self { pool: pool.clone(), ticket, slots }
     }
@@ -206,7 +256,7 @@ impl ReadTurn {
     async fn wait(&self) {
         poll_fn(|context| match self.pool.state.lock().waiting.get_mut(&self.ticket) {
             Some(waiting) => {
-                waiting.waker.clone_from(context.waker());
+                waiting.start = ReadStart::Caller(context.waker().clone());
                 Poll::Pending
             }
             None => Poll::Ready(()),
@@ -223,7 +273,12 @@ impl Drop for ReadTurn {
         }
         let granted = state.grant_slots();
         drop(state);
-        granted.into_iter().for_each(Waker::wake);
+        for start in granted {
+            match start {
+                ReadStart::Caller(waker) => waker.wake(),
+                ReadStart::Job(job) => self.pool.start(job),
+            }
+        }
     }
 }
 
@@ -281,6 +336,22 @@ mod tests {
         assert_eq!(pool.count_waiting(), 0);
         drop(hang);
         assert_eq!(block_on(pool.run(usize::MAX, || "alone")), "alone");
+    }
+
+    #[test]
+    fn spawned_reads_that_nothing_polls_hold_up_no_other() {
+        let pool = ReadPool::default();
+        let disk = Arc::new(RwLock::new(()));
+        let hang = disk.write();
+        let spawn_read = |_| {
+            let disk = disk.clone();
+            pool.spawn(1, move || drop(disk.read()))
+        };
+        let unpolled = Vec::from_iter((0..100).map(spawn_read));
+        assert_eq!(pool.count_waiting(), 100 - READ_THREADS_MAX);
+        drop(hang);
+        assert_eq!(block_on(pool.spawn(usize::MAX, || "last")), "last");
+        assert!(join_all(unpolled).now_or_never().is_some());
     }
 
     #[test]

@@ -73,6 +73,7 @@ pub use change_queue::{ChangeQueue, ChangeQueueOptions, SharedChangeLimit};
 pub use error::{
     CheckpointError, CheckpointLoadError, ExportError, FetchError, ImportError, ShardOpenError,
 };
+pub(crate) use fetch::PageBounds;
 pub use fetch::{Page, PublishedKeys, StoredMessage};
 pub use import::{ExportHeader, Restoration};
 pub(crate) use mapped_tail::MappedTail;

@@ -55,8 +55,12 @@ pub use values::{ValueIter, Values};
 pub use watch::{AsyncValueWatch, ValueEvent, ValueWatch};
 
 use self::{
-    committer::Committer, embedded_directory::EmbeddedDirectory, scope::ValueScope,
-    threads::StoreThreads, upkeep::StoreUpkeep, watch::WatchedCommitter,
+    committer::Committer,
+    embedded_directory::{CallStyle, EmbeddedDirectory},
+    scope::ValueScope,
+    threads::StoreThreads,
+    upkeep::StoreUpkeep,
+    watch::WatchedCommitter,
 };
 
 use crate::{
@@ -163,7 +167,7 @@ pub struct Store {
     shard: Arc<Shard>,
     committer: Arc<Committer>,
     for_watches: WatchedCommitter,
-    directory: Arc<EmbeddedDirectory>,
+    directory: EmbeddedDirectory,
     update_turns: UpdateTurns,
     /// Lets [`AsyncStore::close`] wait for reads on the thread pool, which go on if their futures
     /// are dropped. Each such read holds a read lock while it has a reference to the store.
@@ -259,7 +263,7 @@ impl Store {
     /// caller.
     #[must_use]
     pub fn directory(&self) -> directory::blocking::Directory {
-        directory::blocking::Directory(directory::Directory::new(self.directory.clone()))
+        directory::blocking::Directory(self.directory.to_directory(CallStyle::Blocking))
     }
 
     /// Records that a device is connected, through connection `connection` of gateway `gateway`.
@@ -407,7 +411,7 @@ impl Store {
 
     /// The number and size of the messages in a device's mailbox.
     pub fn stat(&self, device: &DeviceId) -> Result<MailboxStat, StoreError> {
-        let now_ms = self.committer.prepare_mailbox_read(device)?;
+        let now_ms = self.committer.prepare_mailbox_read(std::slice::from_ref(device))?;
         Ok(self.shard.stat_at(device, now_ms))
     }
 

@@ -65,6 +65,10 @@ impl NewestMarkFile {
         self.current.lock().is_some()
     }
 
+    pub(super) fn is_closed(&self) -> bool {
+        self.current.lock().is_some_and(|mark| mark.closed_at.is_some())
+    }
+
     pub(super) fn create_if_missing(&self, sequence: u64) -> io::Result<()> {
         let mut current = self.current.lock();
         if current.is_none() {

@@ -44,6 +44,11 @@ impl Log {
         self.shared().segment_pool.mark.exists()
     }
 
+    /// For a log that is only read: true if its last writer has closed it.
+    pub(crate) fn was_closed_by_writer(&self) -> bool {
+        self.shared().segment_pool.mark.is_closed()
+    }
+
     /// Closes the log if another program has removed or shortened one of its segments. Otherwise
     /// the log would go on acknowledging writes that the next start cannot find.
     pub fn check_files(&self) {

@@ -96,16 +96,18 @@ impl Shard {
         Some(large.iter().map(Self::measure_value_read).sum())
     }
 
-    /// The buffer that the pool needs to fetch a page. `None` if the page needs no disk.
-    pub(crate) fn measure_page_on_disk(
+    /// Reads a page if that needs no disk, and if no message has expired since the last entry.
+    pub(crate) fn read_settled_page(
         &self,
         device: &DeviceId,
-        after_seq: u64,
-        messages_max: usize,
-        bytes_max: usize,
-    ) -> Option<usize> {
-        let bounds = PageBounds { after_seq, messages_max, bytes_max, now_ms: 0 };
-        self.pin_page_in_memory(device, bounds).is_none().then(|| self.measure_page(device, bounds))
+        bounds: PageBounds,
+    ) -> Result<Option<Page>, FetchError> {
+        match self.pin_page_in_memory(device, bounds) {
+            Some((pinned, calendar)) if !pinned.has_newly_expired => {
+                self.read_pinned_page(&pinned, &calendar).map(|(page, _)| Some(page))
+            }
+            _ => Ok(None),
+        }
     }
 
     /// True if [`Self::load_value`] will not wait for the disk. In a simulation, each large value
@@ -154,7 +156,8 @@ impl Shard {
         bounds.visit(&self.state.load(), device, pin).ok()
     }
 
-    fn measure_page(&self, device: &DeviceId, bounds: PageBounds) -> usize {
+    /// The buffer that the pool needs to fetch a page.
+    pub(crate) fn measure_page(&self, device: &DeviceId, bounds: PageBounds) -> usize {
         let mut bytes = 0;
         let add = |message: &QueuedMessage| {
             bytes += measure_read_buffer(message.record_len());

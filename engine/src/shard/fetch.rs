@@ -75,11 +75,11 @@ pub(super) enum PinnedBody {
 
 /// The part of a mailbox that a fetch asks for.
 #[derive(Clone, Copy)]
-pub(super) struct PageBounds {
-    pub(super) after_seq: u64,
-    pub(super) messages_max: usize,
-    pub(super) bytes_max: usize,
-    pub(super) now_ms: u64,
+pub(crate) struct PageBounds {
+    pub(crate) after_seq: u64,
+    pub(crate) messages_max: usize,
+    pub(crate) bytes_max: usize,
+    pub(crate) now_ms: u64,
 }
 
 impl PageBounds {

@@ -4,7 +4,8 @@ use std::{ops::Deref, sync::Arc, time::Duration};
 
 use super::{
     AsyncValueWatch, AsyncValues, BackendFuture, Store, StoreError, ValueBackend, ValueError,
-    Values, directory::Directory, process::unblock, scope::ValueScope, values::check_reply,
+    Values, directory::Directory, embedded_directory::CallStyle, process::unblock,
+    scope::ValueScope, values::check_reply,
 };
 use crate::{
     Command, Expiry, Value, ValueKey, ValueReply, storage::body_files::measure_read_buffer,
@@ -71,7 +72,7 @@ impl AsyncStore {
     /// The session directory and the offline queue. Like a clone, it keeps the store open.
     #[must_use]
     pub fn directory(&self) -> Directory {
-        Directory::new(self.store.directory.clone()).keep_alive(self.store.clone())
+        self.store.directory.to_directory(CallStyle::Async).keep_alive(self.store.clone())
     }
 
     /// Selects the namespace for all methods but [`Self::run`].
@@ -86,8 +87,8 @@ impl AsyncStore {
         Self { store: self.store.clone(), values: self.values.of_user(user) }
     }
 
-    /// Makes any calls of [`Store`], on a pool of threads. Once `call` has begun, it goes on like a
-    /// thread of its own, also if the future is dropped.
+    /// Makes any calls of [`Store`], on a pool of threads. Each running `call` takes one thread, and
+    /// goes on if the future is dropped.
     pub async fn run<T: Send + 'static>(
         &self,
         call: impl FnOnce(&Store) -> T + Send + 'static,
@@ -168,32 +169,25 @@ struct EmbeddedBackend {
 }
 
 impl EmbeddedBackend {
-    /// Runs a call that may wait for the disk, on a pool of threads. `call` gets the values in the scope
-    /// of `name`, and its key.
-    fn unblock<T: Send + 'static>(
+    /// Runs a read that may wait for the disk, on the store's pool. `read` gets the values in the scope
+    /// of `name`, and its key. Until it starts, it does not keep the store open.
+    async fn read_on_pool<T: Send + 'static>(
         &self,
         name: ValueKey,
-        call: impl FnOnce(Values<'_>, &[u8]) -> Result<T, ValueError> + Send + 'static,
-    ) -> BackendFuture<'_, T> {
-        Box::pin(unblock(self.bind_call(name, call)))
-    }
-
-    /// Prepares `call` for another thread, where it does not keep the store open until it starts.
-    fn bind_call<T, F: FnOnce(Values<'_>, &[u8]) -> Result<T, ValueError>>(
-        &self,
-        name: ValueKey,
-        call: F,
-    ) -> impl FnOnce() -> Result<T, ValueError> + use<T, F> {
+        buffer_bytes: usize,
+        read: impl FnOnce(Values<'_>, &[u8]) -> Result<T, ValueError> + Send + 'static,
+    ) -> Result<T, ValueError> {
         let store = Arc::downgrade(&self.store);
         let pooled_reads = self.store.pooled_reads.clone();
-        move || {
+        let job = move || {
             let _running = pooled_reads.read();
             let store = store.upgrade().ok_or(StoreError::Closed)?;
             let (user, namespace, key) = name.parts();
             let user = if user.is_empty() { None } else { Some(user) };
             let scope = ValueScope { user, namespace };
-            call(Values { store: &store, scope }, key)
-        }
+            read(Values { store: &store, scope }, key)
+        };
+        self.store.shard.read_pool().spawn(buffer_bytes, job).await
     }
 
     /// Reads a value that [`Self::get_now`] has not returned: it is large, or has just expired.
@@ -204,15 +198,12 @@ impl EmbeddedBackend {
             Some(info) if shard.is_value_in_memory(&info) => {
                 Ok(shard.load_value(info).map_err(StoreError::from)?)
             }
-            Some(info) => {
-                let bytes = measure_read_buffer(info.size());
-                shard.read_pool().run(bytes, self.bind_call(key, get)).await
-            }
-            None => self.unblock(key, get).await,
+            Some(info) => self.read_on_pool(key, measure_read_buffer(info.size()), get).await,
+            None => self.read_on_pool(key, 0, get).await,
         }
     }
 
-    /// Like [`Self::unblock`], for a call that reads many values.
+    /// Like [`Self::read_on_pool`], for a call that reads many values.
     fn read_many<T: Send + 'static>(
         &self,
         name: ValueKey,
@@ -221,7 +212,7 @@ impl EmbeddedBackend {
         Box::pin(async move {
             self.store.check_process()?;
             self.store.committer.dropped_writes.wait(None).await;
-            self.unblock(name, call).await
+            self.read_on_pool(name, 0, call).await
         })
     }
 }
@@ -283,7 +274,11 @@ impl ValueBackend for EmbeddedBackend {
     }
 
     fn count(&self, scope: ValueKey) -> BackendFuture<'_, u64> {
-        self.read_many(scope, |values, _| values.count())
+        Box::pin(async move {
+            self.store.check_process()?;
+            self.store.committer.dropped_writes.wait(None).await;
+            Ok(self.store.shard.count_values(&scope))
+        })
     }
 
     fn list_namespaces(&self, scope: ValueKey) -> BackendFuture<'_, Vec<Vec<u8>>> {

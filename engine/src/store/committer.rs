@@ -1,8 +1,8 @@
 //! Group commit: the calls that arrive during one sync share the next log entry.
 //!
 //! ```text
-//!   a call ┬ no other call commits ──────────────────────▶ its own thread ─┬─▶ entry, sync, apply
-//!          ├ another call commits, or async ─▶ queue ─▶ the commit thread ─┘
+//!   a call ┬ no other call syncs ────────────────────────▶ its own thread ─┬─▶ entry, sync, apply
+//!          ├ another call syncs, or async ───▶ queue ─▶ the commit thread ─┘
 //!          └ a mapped write of a small value ─▶ the shard's open entry
 //! ```
 //! A queued call waits for its replies, either on its thread or as a future.
@@ -155,8 +155,22 @@ impl Committer {
         if commands.is_empty() {
             return Ok(Vec::new());
         }
-        let call = QueuedCall::new(commands);
-        let result = match self.commit_lock.try_lock() {
+        self.commit_call(QueuedCall::new(commands))
+    }
+
+    /// Like [`Self::commit`], but on a full disk it refuses commands that need space.
+    pub(super) fn commit_if_room(&self, commands: Vec<Command>) -> CallResult {
+        self.commit_call(self.prepare_call(commands))
+    }
+
+    fn commit_call(&self, call: QueuedCall) -> CallResult {
+        // Without a sync to share, a wait for the lock costs less than two switches of threads.
+        let locked = if self.mode == CommitMode::Synced {
+            self.commit_lock.try_lock()
+        } else {
+            Some(self.commit_lock.lock())
+        };
+        let result = match locked {
             Some(mut gatherer) => self.commit_calls(gatherer.as_mut(), Some(call)),
             None => self.enqueue(call).recv_blocking().ok(),
         };
@@ -230,8 +244,12 @@ impl Committer {
     /// Queues commands, which are committed even if the receiver is dropped. Never blocks its thread
     /// while the store has a commit thread.
     pub(super) fn submit(&self, commands: Vec<Command>) -> async_channel::Receiver<CallResult> {
+        self.enqueue(self.prepare_call(commands))
+    }
+
+    fn prepare_call(&self, commands: Vec<Command>) -> QueuedCall {
         let needs_space = commands.iter().any(|it| it.stores_data() && !self.may_use_reserve(it));
-        self.enqueue(QueuedCall { needs_space, ..QueuedCall::new(commands) })
+        QueuedCall { needs_space, ..QueuedCall::new(commands) }
     }
 
     /// True for the login of a device with waiting messages. The device must connect before it can

@@ -1,15 +1,27 @@
 //! The directory of an embedded store.
 //!
 //! Its gateways live and die with the process, so they need no lease. All their sessions have the
-//! gateway id [`EMBEDDED_GATEWAY_ID`], and a session counts only while its connection is open. The first
-//! gateway of a run removes the sessions of earlier runs.
+//! gateway id [`EMBEDDED_GATEWAY_ID`], and a session counts only while its connection is open. Opening
+//! the store removes the sessions of earlier runs. If that fails, the first gateway does it.
+//!
+//! | a call that is | commits | reads from memory | reads from the disk |
+//! |---|---|---|---|
+//! | blocking | on its own thread | on its own thread | on its own thread |
+//! | async | on the commit thread | on its own thread | on the read pool |
 
 mod gateway;
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
 use bytes::Bytes;
-use futures_util::{future::ready, lock::Mutex};
+use futures_util::{
+    FutureExt as _,
+    future::{Either, ready},
+    lock::Mutex,
+};
 use parking_lot::RwLock;
 
 use self::gateway::EmbeddedGateway;
@@ -17,7 +29,7 @@ use super::{
     CommitMode, StoreError,
     committer::Committer,
     directory::{
-        DeviceSession, DeviceStatus, DirectoryError, SenderRule,
+        DeviceSession, DeviceStatus, Directory, DirectoryError, SenderRule,
         backend::{
             ChangedUsers, ConnectionTable, DirectoryBackend, DirectoryFuture, EnqueueResult,
             FetchedPage, FetchedPages, GatewayBackend, LocalGateways, PageLimits, PageRequest,
@@ -25,40 +37,74 @@ use super::{
         },
     },
     formats::find_format_raise,
-    process::{OwnerProcess, unblock},
+    process::OwnerProcess,
     refused_error,
     session_listeners::SessionListeners,
 };
 use crate::{
     AccessChange, AccessCommand, AccessMark, AccessPolicy, Ack, Clock, Command, CommandStatus,
-    DeviceId, Enqueue, EnqueueFromUser, Erase, Release, Reply, Revoke, Session, Sweep, Unregister,
+    DeviceId, Enqueue, EnqueueFromUser, Erase, Release, Reply, Revoke, Session, Shard, Sweep,
+    Unregister,
     limits::{EMBEDDED_GATEWAY_ID, SENDER_RULES_MAX, SWEEP_SESSIONS_MAX},
+    shard::PageBounds,
 };
 
 const INCARNATION: u64 = 1;
 
+/// Whether a call may make its thread wait.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum CallStyle {
+    /// The backend does the whole work before it returns a future, so that future is ready.
+    Blocking,
+    Async,
+}
+
+#[derive(Clone)]
 pub(super) struct EmbeddedDirectory {
-    /// `None` once the store is closed. Closing takes the lock, and so waits for calls that are using
-    /// the files.
-    committer: RwLock<Option<Arc<Committer>>>,
+    style: CallStyle,
+    shared: Arc<SharedDirectory>,
     owner: OwnerProcess,
     listeners: Arc<SessionListeners>,
     clock: Arc<dyn Clock>,
+}
+
+/// What the blocking and the async directories of a store share.
+struct SharedDirectory {
+    /// `None` once the store is closed. Closing takes the lock, and so waits for calls that are using
+    /// the files.
+    committer: RwLock<Option<Arc<Committer>>>,
+    /// Keeps new calls from the lock of `committer`. Overlapping calls could otherwise hold it forever.
+    is_closing: AtomicBool,
     /// True once the sessions of earlier runs are removed. The lock is held during the removal.
     is_swept: Mutex<bool>,
 }
 
 impl EmbeddedDirectory {
-    pub(super) fn new(committer: Arc<Committer>, clock: Arc<dyn Clock>) -> Arc<Self> {
+    pub(super) fn new(committer: Arc<Committer>, clock: Arc<dyn Clock>) -> Self {
         let listeners = committer.listeners.clone();
         let owner = committer.owner;
-        let committer = RwLock::new(Some(committer));
-        Arc::new(Self { committer, owner, listeners, clock, is_swept: Mutex::new(false) })
+        let shared = Arc::new(SharedDirectory {
+            committer: RwLock::new(Some(committer)),
+            is_closing: AtomicBool::new(false),
+            is_swept: Mutex::new(false),
+        });
+        Self { style: CallStyle::Blocking, shared, owner, listeners, clock }
+    }
+
+    pub(super) fn to_directory(&self, style: CallStyle) -> Directory {
+        Directory::new(Arc::new(Self { style, ..self.clone() }))
+    }
+
+    /// Removes the sessions of earlier runs, which a snapshot would show as connected. A failure does
+    /// not keep the store from opening.
+    pub(super) fn sweep_at_open(&self) {
+        let _ = self.sweep_earlier_runs().now_or_never();
     }
 
     /// Ends all connections, and lets go of the store's files.
     pub(super) fn close(&self) {
-        self.committer.write().take();
+        self.shared.is_closing.store(true, Ordering::Relaxed);
+        self.shared.committer.write().take();
         self.listeners.gateways.close_all();
         // The watches then notice the end.
         self.listeners.mark_all_users();
@@ -71,38 +117,78 @@ impl EmbeddedDirectory {
         if self.is_forked() {
             return Err(DirectoryError::Forked);
         }
+        if self.shared.is_closing.load(Ordering::Relaxed) {
+            return Err(DirectoryError::Closed);
+        }
         // Recursive, because a commit on this thread can wake a task that makes the next call.
-        let committer = self.committer.read_recursive();
+        let committer = self.shared.committer.read_recursive();
         call(committer.as_deref().ok_or(DirectoryError::Closed)?)
     }
 
-    /// Queues commands at once, and returns the reply to the last one.
-    fn submit(&self, mut commands: Vec<Command>) -> DirectoryFuture<'static, Reply> {
-        let queued = self.with_committer(|committer| {
+    /// Commits or queues commands at once, and returns the reply to the last one.
+    fn submit(&self, commands: Vec<Command>) -> DirectoryFuture<'static, Reply> {
+        self.submit_as(self.style, commands)
+    }
+
+    fn submit_as(
+        &self,
+        style: CallStyle,
+        mut commands: Vec<Command>,
+    ) -> DirectoryFuture<'static, Reply> {
+        let submitted = self.with_committer(|committer| {
             if committer.mode == CommitMode::ReadOnly {
                 return Err(DirectoryError::ReadOnly);
             }
             if let Some(raise) = find_format_raise(committer.shard.format(), &commands) {
                 commands.insert(0, raise);
             }
-            Ok((commands.len(), committer.submit(commands)))
+            let count = commands.len();
+            let result = match style {
+                CallStyle::Blocking => Either::Left(ready(committer.commit_if_room(commands))),
+                CallStyle::Async => {
+                    let queued = committer.submit(commands);
+                    Either::Right(
+                        async move { queued.recv().await.unwrap_or(Err(StoreError::Closed)) },
+                    )
+                }
+            };
+            Ok((count, result))
         });
         Box::pin(async move {
-            let (count, result) = queued?;
-            let mut replies = result.recv().await.unwrap_or(Err(StoreError::Closed))?;
+            let (count, result) = submitted?;
+            let mut replies = result.await?;
             // Replies are missing if the disk became full between two entries.
             let last = if replies.len() == count { replies.pop() } else { None };
             Ok(last.ok_or(StoreError::Refused { status: CommandStatus::Overloaded })?)
         })
     }
 
-    /// Queues the releases at once.
+    /// Runs a read that may wait for the disk or for a tick. An async caller first tries `try_read`,
+    /// which must not wait. `measure` returns the bytes that `read` takes from files.
+    fn read<T: Send + 'static>(
+        self: Arc<Self>,
+        try_read: impl FnOnce(&Committer) -> Result<Option<T>, DirectoryError>,
+        measure: impl FnOnce(&Shard) -> usize,
+        read: impl FnOnce(&Committer) -> Result<T, DirectoryError> + Send + 'static,
+    ) -> DirectoryFuture<'static, T> {
+        if self.style == CallStyle::Blocking {
+            return Box::pin(ready(self.with_committer(read)));
+        }
+        if let Some(result) = self.with_committer(try_read).transpose() {
+            return Box::pin(ready(result));
+        }
+        match self.with_committer(|it| Ok((it.shard.read_pool().clone(), measure(&it.shard)))) {
+            Ok((pool, bytes)) => Box::pin(pool.spawn(bytes, move || self.with_committer(read))),
+            Err(error) => Box::pin(ready(Err(error))),
+        }
+    }
+
+    /// Commits or queues the releases at once.
     fn release_all(
         &self,
         sessions: impl IntoIterator<Item = Session>,
     ) -> DirectoryFuture<'static, ()> {
-        let release = |Session { device, epoch, .. }| Command::Release(Release { device, epoch });
-        let releases: Vec<Command> = sessions.into_iter().map(release).collect();
+        let releases: Vec<Command> = sessions.into_iter().map(build_release).collect();
         if releases.is_empty() {
             return Box::pin(ready(Ok(())));
         }
@@ -111,12 +197,13 @@ impl EmbeddedDirectory {
     }
 
     async fn sweep_earlier_runs(&self) -> Result<(), DirectoryError> {
-        let mut is_swept = self.is_swept.lock().await;
-        let sessions = self.with_committer(|committer| match committer.mode {
+        let mut is_swept = self.shared.is_swept.lock().await;
+        let gateways = self.with_committer(|committer| match committer.mode {
             CommitMode::ReadOnly => Err(DirectoryError::ReadOnly),
-            _ => Ok(committer.shard.stats().sessions),
+            _ => Ok(committer.shard.session_gateways()),
         })?;
-        let mut next_cursor = (!*is_swept && sessions > 0).then_some(0);
+        let has_sessions = gateways.contains(&(EMBEDDED_GATEWAY_ID, INCARNATION));
+        let mut next_cursor = (!*is_swept && has_sessions).then_some(0);
         while let Some(cursor) = next_cursor {
             let sweep = Sweep {
                 gateway_id: EMBEDDED_GATEWAY_ID,
@@ -131,24 +218,6 @@ impl EmbeddedDirectory {
         }
         *is_swept = true;
         Ok(())
-    }
-
-    fn describe_devices(
-        &self,
-        committer: &Committer,
-        user: &Bytes,
-    ) -> Result<Vec<DeviceStatus>, DirectoryError> {
-        let mut devices = Vec::new();
-        for number in committer.shard.locate(user).devices {
-            let device = DeviceId::new(user.clone(), number);
-            let sessions = committer.shard.sessions_for(&device);
-            let gateway = sessions.iter().find_map(|it| self.listeners.find_gateway_name(it));
-            let now_ms = committer.prepare_mailbox_read(&device)?;
-            let messages = committer.shard.stat_at(&device, now_ms).messages;
-            let last_seen_ms = committer.shard.last_seen_ms(&device);
-            devices.push(DeviceStatus::new(device, gateway.is_some(), last_seen_ms, messages));
-        }
-        Ok(devices)
     }
 
     fn change_access(&self, user: Bytes, mut change: AccessChange) -> DirectoryFuture<'_, ()> {
@@ -221,23 +290,19 @@ impl DirectoryBackend for EmbeddedDirectory {
     ) -> DirectoryFuture<'static, FetchedPage> {
         let PageRequest { device, after_seq, limits, .. } = request;
         let PageLimits { messages_max, bytes_max } = limits;
-        Box::pin(async move {
-            let (pool, disk_bytes) = self.with_committer(|committer| {
-                let shard = &committer.shard;
-                let bytes = shard.measure_page_on_disk(&device, after_seq, messages_max, bytes_max);
-                Ok((shard.read_pool().clone(), bytes))
-            })?;
-            let fetch = move || {
-                self.with_committer(|it| {
-                    Ok(pages.hold(it.fetch(&device, after_seq, messages_max, bytes_max)?))
-                })
-            };
-            match disk_bytes {
-                Some(bytes) => pool.run(bytes, fetch).await,
-                // The fetch may have to commit an expiry.
-                None => unblock(fetch).await,
+        let bounds = PageBounds { after_seq, messages_max, bytes_max, now_ms: 0 };
+        let read = {
+            let device = device.clone();
+            let pages = pages.clone();
+            move |committer: &Committer| {
+                Ok(pages.hold(committer.fetch(&device, after_seq, messages_max, bytes_max)?))
             }
-        })
+        };
+        let try_read = |committer: &Committer| {
+            let page = committer.try_fetch(&device, after_seq, messages_max, bytes_max)?;
+            Ok(page.map(|page| pages.hold(page)))
+        };
+        self.read(try_read, |shard| shard.measure_page(&device, bounds), read)
     }
 
     fn ack(&self, ack: Ack) -> DirectoryFuture<'_, bool> {
@@ -270,8 +335,20 @@ impl DirectoryBackend for EmbeddedDirectory {
     }
 
     fn devices(self: Arc<Self>, user: Bytes) -> DirectoryFuture<'static, Vec<DeviceStatus>> {
-        // Reading a mailbox can commit a tick, which blocks.
-        Box::pin(unblock(move || self.with_committer(|it| self.describe_devices(it, &user))))
+        let read = {
+            let user = user.clone();
+            move |committer: &Committer| {
+                let devices = list_devices(&committer.shard, &user);
+                let now_ms = committer.prepare_mailbox_read(&devices)?;
+                Ok(describe_devices(committer, devices, now_ms))
+            }
+        };
+        let try_read = |committer: &Committer| {
+            let devices = list_devices(&committer.shard, &user);
+            let now_ms = committer.try_prepare_mailbox_read(&devices);
+            Ok(now_ms.map(|now_ms| describe_devices(committer, devices, now_ms)))
+        };
+        self.read(try_read, |_| 0, read)
     }
 
     fn unregister(&self, device: DeviceId) -> DirectoryFuture<'_, ()> {
@@ -339,6 +416,32 @@ impl PresenceBackend for EmbeddedDirectory {
     fn check_open(&self) -> Result<(), DirectoryError> {
         self.with_committer(|_| Ok(()))
     }
+}
+
+fn build_release(Session { device, epoch, .. }: Session) -> Command {
+    Command::Release(Release { device, epoch })
+}
+
+fn list_devices(shard: &Shard, user: &Bytes) -> Vec<DeviceId> {
+    let numbers = shard.locate(user).devices;
+    numbers.into_iter().map(|number| DeviceId::new(user.clone(), number)).collect()
+}
+
+fn describe_devices(
+    committer: &Committer,
+    devices: Vec<DeviceId>,
+    now_ms: u64,
+) -> Vec<DeviceStatus> {
+    let Committer { shard, listeners, .. } = committer;
+    let mut statuses = Vec::new();
+    for device in devices {
+        let sessions = shard.sessions_for(&device);
+        let is_connected = sessions.iter().any(|it| listeners.find_gateway_name(it).is_some());
+        let messages = shard.stat_at(&device, now_ms).messages;
+        let last_seen_ms = shard.last_seen_ms(&device);
+        statuses.push(DeviceStatus::new(device, is_connected, last_seen_ms, messages));
+    }
+    statuses
 }
 
 fn explain_refused_revocation(reply: &Reply) -> DirectoryError {

@@ -152,6 +152,7 @@ impl Store {
             store.initialize(&*options.files, options.rules)?;
         }
         committer.checkpointer.catch_up();
+        store.directory.sweep_at_open();
         if let Some(channel) = commits {
             store.threads.start_commits(committer, channel).map_err(no_thread)?;
             store.threads.start_upkeep(store.upkeep.clone()).map_err(no_thread)?;
@@ -258,6 +259,9 @@ impl Store {
     /// It takes no lock and changes no file, so the writer never waits for it. It needs as much memory as
     /// the writer. Writes are refused as after [`Self::open_read_only`].
     ///
+    /// Its [`directory`](Self::directory) shows who was connected, without the names of the gateways.
+    /// After a crash of the writer, it shows those sessions until the store is opened again.
+    ///
     /// Messages and values above 4 KiB are read from the files. If the writer has reused such a file,
     /// the read fails with [`FetchError::SnapshotOutdated`](crate::FetchError::SnapshotOutdated): open
     /// the snapshot again. Drop it soon, because it can keep removed files on the disk.
@@ -305,7 +309,11 @@ impl Store {
         let accepted = [DirectoryKind::Store];
         let log = open_log::<StoreOpenError>(LogUse::Snapshot, files, dir, log.clone(), &accepted)?;
         let shard = load_shard(files, dir, &log, LogUse::Snapshot, mapped_tail)?;
-        Self::start(dir, options, CommitMode::ReadOnly, log, &shard)
+        let snapshot = Self::start(dir, options, CommitMode::ReadOnly, log, &shard)?;
+        if !snapshot.committer.log.was_closed_by_writer() {
+            snapshot.committer.listeners.assume_remote_connections();
+        }
+        Ok(snapshot)
     }
 }
 

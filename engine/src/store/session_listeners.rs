@@ -1,12 +1,15 @@
 //! Tells the connections and the watches of an embedded store what each entry has changed.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 
 use super::directory::{
     DirectoryError,
@@ -15,18 +18,69 @@ use super::directory::{
         WatchIndex,
     },
 };
-use crate::{Command, EntryReader, Reply, Session, limits::EMBEDDED_GATEWAY_ID};
+use crate::{
+    Command, DeviceId, EntryReader, Release, Reply, Session, Shard, limits::EMBEDDED_GATEWAY_ID,
+};
 
 #[derive(Default)]
 pub(super) struct SessionListeners {
     pub(super) gateways: LocalGateways,
+    /// The connections of all gateways, by id. The lock is not held while a connection is notified.
+    connections: RwLock<BTreeMap<u64, LocalConnection>>,
+    /// The device and the connection id of each claim whose future was dropped since the last round of
+    /// the upkeep.
+    abandoned_claims: Mutex<Vec<(DeviceId, u64)>>,
+    /// True in a snapshot of an open store, whose connections are in another process.
+    has_remote_connections: AtomicBool,
     /// The watches of each user. The lock is not held while a watch is woken.
     watches: Mutex<WatchIndex<Arc<ChangedUsers>>>,
     /// False until the first gateway or watch. Until then, entries are not examined.
     is_used: AtomicBool,
 }
 
+#[derive(Clone)]
+struct LocalConnection {
+    gateway: Arc<str>,
+    signal: Arc<ConnectionSignal>,
+}
+
 impl SessionListeners {
+    /// From now on, each session of the state counts as connected.
+    pub(super) fn assume_remote_connections(&self) {
+        self.has_remote_connections.store(true, Ordering::Relaxed);
+    }
+
+    /// Call it before the claim is committed.
+    pub(super) fn add_connection(&self, table: &ConnectionTable, id: u64) {
+        if let Some(signal) = table.get(id) {
+            let connection = LocalConnection { gateway: table.name().clone(), signal };
+            self.connections.write().insert(id, connection);
+        }
+    }
+
+    pub(super) fn remove_connection(&self, id: u64) {
+        self.connections.write().remove(&id);
+    }
+
+    pub(super) fn count_connections(&self) -> usize {
+        self.connections.read().len()
+    }
+
+    fn find_connection(&self, session: &Session) -> Option<LocalConnection> {
+        if !is_of_directory(session) {
+            return None;
+        }
+        self.connections.read().get(&session.connection_id).cloned()
+    }
+
+    pub(super) fn note_abandoned_claim(&self, device: DeviceId, connection_id: u64) {
+        self.abandoned_claims.lock().push((device, connection_id));
+    }
+
+    pub(super) fn take_abandoned_claims(&self) -> Vec<(DeviceId, u64)> {
+        std::mem::take(&mut self.abandoned_claims.lock())
+    }
+
     pub(super) fn start_listening(&self) {
         self.is_used.store(true, Ordering::SeqCst);
     }
@@ -40,12 +94,10 @@ impl SessionListeners {
         if !self.is_listening() {
             return;
         }
-        let mut tables = None;
         for (change, sessions) in replies.iter().flat_map(SessionChange::find_all) {
             for session in sessions {
-                let tables = tables.get_or_insert_with(|| self.gateways.list());
-                if let Some((_, signal)) = find_connection(tables, session) {
-                    signal.note(session.epoch, change);
+                if let Some(connection) = self.find_connection(session) {
+                    connection.signal.note(session.epoch, change);
                 }
                 if !matches!(change, SessionChange::Message { .. }) {
                     self.mark_user(&session.device.user);
@@ -110,12 +162,11 @@ impl SessionListeners {
     /// The name of a session's gateway. `None` if its connection has ended, or belongs to an earlier
     /// run of the program.
     pub(super) fn find_gateway_name(&self, session: &Session) -> Option<Arc<str>> {
-        if !is_of_directory(session) {
+        if !is_of_directory(session) || self.has_remote_connections.load(Ordering::Relaxed) {
             return Some(session.gateway_id.to_string().into());
         }
-        let tables = self.gateways.list();
-        let (table, signal) = find_connection(&tables, session)?;
-        signal.end_reason().is_none().then(|| table.name().clone())
+        let LocalConnection { gateway, signal } = self.find_connection(session)?;
+        signal.end_reason().is_none().then_some(gateway)
     }
 }
 
@@ -124,12 +175,10 @@ fn is_of_directory(session: &Session) -> bool {
     session.gateway_id == EMBEDDED_GATEWAY_ID && session.incarnation != 0
 }
 
-fn find_connection<'a>(
-    tables: &'a [Arc<ConnectionTable>],
-    session: &Session,
-) -> Option<(&'a ConnectionTable, Arc<ConnectionSignal>)> {
-    if !is_of_directory(session) {
-        return None;
-    }
-    tables.iter().find_map(|table| Some((&**table, table.get(session.connection_id)?)))
+/// The release of the session that a claim has got. `None` if that session has ended.
+pub(super) fn plan_release(shard: &Shard, device: DeviceId, connection_id: u64) -> Option<Command> {
+    let session =
+        shard.session(&device.user, device.device)?.to_session(&device.user, device.device);
+    let is_of_claim = is_of_directory(&session) && session.connection_id == connection_id;
+    is_of_claim.then_some(Command::Release(Release { device, epoch: session.epoch }))
 }

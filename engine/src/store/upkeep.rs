@@ -26,6 +26,7 @@ use super::{
     CommitMode, Options, StoreError,
     checkpointer::RETRY_PAUSE,
     committer::{Committer, ExpiryBacklog},
+    session_listeners::plan_release,
 };
 use crate::{
     CheckpointError, Clock, CompactionSchedule, MachineMemory, MemorySample, Shard,
@@ -71,6 +72,7 @@ impl StoreUpkeep {
         let committer = &self.committer;
         committer.log.budget().refresh_load();
         self.check_surroundings();
+        self.release_abandoned_sessions();
         self.free_expired(&is_stopping);
         self.defragment_if_due(&is_stopping);
         committer.checkpointer.update_reserve();
@@ -85,6 +87,16 @@ impl StoreUpkeep {
     fn check_surroundings(&self) {
         self.sample_memory();
         self.file_watch.run_round();
+    }
+
+    /// Ignores a failed commit. This process hides those sessions anyway.
+    fn release_abandoned_sessions(&self) {
+        let claims = self.committer.listeners.take_abandoned_claims();
+        // The tick returns after the claims, which may still be queued.
+        if !claims.is_empty() && self.committer.tick_if_room().is_ok() {
+            let plan = |(device, connection_id)| plan_release(&self.shard, device, connection_id);
+            let _ = self.committer.commit(claims.into_iter().filter_map(plan).collect());
+        }
     }
 
     fn sample_memory(&self) -> MemorySample {

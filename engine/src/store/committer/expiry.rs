@@ -7,6 +7,7 @@ use crate::{
     Command, DeviceId, EntryBuilder, Page,
     budget::Urgency,
     limits::{FREQUENT_WRITE_INTERVAL, STORE_EXPIRY_TICKS},
+    shard::PageBounds,
 };
 
 /// What a call does if many expired values wait to be freed. Freeing some costs it a commit.
@@ -49,16 +50,42 @@ impl Committer {
         Ok(page)
     }
 
-    /// Returns the log time for a read of a mailbox. First lets the log pass the expiries in it.
-    pub(in crate::store) fn prepare_mailbox_read(
+    /// Like [`Self::fetch`], but returns `None` if that would wait for the disk or for a tick.
+    pub(in crate::store) fn try_fetch(
         &self,
         device: &DeviceId,
+        after_seq: u64,
+        messages_max: usize,
+        bytes_max: usize,
+    ) -> Result<Option<Page>, StoreError> {
+        // The page itself shows whether a message has expired.
+        let Some(now_ms) = self.try_prepare_mailbox_read(&[]) else { return Ok(None) };
+        let bounds = PageBounds { after_seq, messages_max, bytes_max, now_ms };
+        Ok(self.shard.read_settled_page(device, bounds)?)
+    }
+
+    /// Returns the log time for a read of mailboxes. First lets the log pass the expiries in them.
+    pub(in crate::store) fn prepare_mailbox_read(
+        &self,
+        devices: &[DeviceId],
     ) -> Result<u64, StoreError> {
         let now_ms = self.tick_if_due(ExpiryBacklog::Leave)?;
-        if self.shard.has_newly_expired_message(device, now_ms) {
+        if self.has_newly_expired_message(devices, now_ms) {
             self.record_time();
         }
         Ok(now_ms)
+    }
+
+    /// Like [`Self::prepare_mailbox_read`], but returns `None` if the read has to follow a tick.
+    pub(in crate::store) fn try_prepare_mailbox_read(&self, devices: &[DeviceId]) -> Option<u64> {
+        let reading = self.time.read();
+        let needs_tick = reading.correction.is_some()
+            || self.has_newly_expired_message(devices, reading.log_time_ms);
+        if needs_tick { None } else { Some(reading.log_time_ms) }
+    }
+
+    fn has_newly_expired_message(&self, devices: &[DeviceId], now_ms: u64) -> bool {
+        devices.iter().any(|device| self.shard.has_newly_expired_message(device, now_ms))
     }
 
     /// Adds ticks to the entry of a writer, if the disk is slow and there is a backlog. Ticks in an entry

@@ -130,8 +130,12 @@ pub trait GatewayBackend: Send + Sync {
     fn claim(&self, claim: ConnectionClaim<'_>) -> DirectoryFuture<'_, ClaimResult>;
     /// Begins at once, and goes on if the future is dropped.
     fn release(&self, session: Session) -> DirectoryFuture<'static, ()>;
+    /// Like [`Self::release`], for a caller that waits for the result.
+    fn release_and_wait(&self, session: Session) -> DirectoryFuture<'static, ()> {
+        self.release(session)
+    }
     /// Called when a connection has left the table, even if its claim was never answered.
-    fn note_disconnect(&self, _user: &[u8]) {}
+    fn note_disconnect(&self, _connection_id: u64, _user: &[u8]) {}
     /// Ends all sessions, after the gateway's table was closed.
     fn deregister(&self) -> DirectoryFuture<'_, ()>;
 }

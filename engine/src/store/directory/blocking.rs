@@ -1,6 +1,7 @@
 //! The calls of the [directory](super) for threads, from [`Store::directory`](crate::Store::directory).
-//! They need no runtime. These types do not keep their store open: when it is closed, connections end and
-//! calls fail.
+//! They need no runtime, and run on the caller's thread. Concurrent calls share a sync.
+//!
+//! These types do not keep their store open: when it is closed, connections end and calls fail.
 
 use std::{
     pin::pin,

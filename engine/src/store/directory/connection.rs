@@ -57,7 +57,7 @@ impl Drop for TableEntry {
             return;
         }
         self.gateway.table().remove(self.signal.id());
-        self.gateway.backend.note_disconnect(&self.user);
+        self.gateway.backend.note_disconnect(self.signal.id(), &self.user);
         let is_replaced = self.signal.end_reason() == Some(ConnectionEnd::Replaced);
         if self.needs_release
             && !is_replaced
@@ -386,7 +386,7 @@ impl Connection {
     /// Like dropping the connection, but returns when the store has released the session.
     pub async fn close(mut self) -> Result<(), DirectoryError> {
         self.entry.needs_release = false;
-        self.entry.gateway.backend.release(self.session.clone()).await
+        self.entry.gateway.backend.release_and_wait(self.session.clone()).await
     }
 }
 

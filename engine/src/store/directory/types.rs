@@ -84,7 +84,7 @@ pub struct DeviceSession {
     /// The connected device.
     pub device: DeviceId,
     /// The name of its gateway. It is the gateway's number if the store knows no name, as for a
-    /// session of [`Store::claim`](crate::Store::claim) or a gateway of another cell.
+    /// session of [`Store::claim`](crate::Store::claim), in a snapshot, or in another cell.
     pub gateway: Arc<str>,
     /// The incarnation of the gateway. In a cluster, it is higher after each registration.
     pub incarnation: u64,

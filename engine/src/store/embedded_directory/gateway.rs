@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{EmbeddedDirectory, INCARNATION};
+use super::{CallStyle, EmbeddedDirectory, INCARNATION, build_release};
 use crate::{
-    CancelClaim, Claim, ClaimWithToken, Command, CommandStatus, Reply, Session,
+    CancelClaim, Claim, ClaimWithToken, Command, CommandStatus, DeviceId, Reply, Session,
     limits::EMBEDDED_GATEWAY_ID,
     store::{
         StoreError,
@@ -22,17 +22,29 @@ pub(super) struct EmbeddedGateway {
     pub(super) table: Arc<ConnectionTable>,
 }
 
-/// Cancels the claim of a tab whose caller has not waited for the answer. The session of a device may
-/// stay, because it is hidden and the next claim replaces it. But a tab would keep its messages.
-struct UnansweredTab<'a> {
+/// Takes a claim back if its caller has not waited for the answer. A snapshot would show its session,
+/// and a tab would keep its messages.
+struct UnansweredClaim<'a> {
     directory: &'a EmbeddedDirectory,
-    cancellation: Option<CancelClaim>,
+    device: &'a DeviceId,
+    connection_id: u64,
+    is_shared: bool,
+    is_answered: bool,
 }
 
-impl Drop for UnansweredTab<'_> {
+impl Drop for UnansweredClaim<'_> {
     fn drop(&mut self) {
-        if let Some(cancellation) = self.cancellation.take() {
-            drop(self.directory.submit(vec![Command::CancelClaim(cancellation)]));
+        if self.is_answered || self.directory.owner.is_forked() {
+            return;
+        }
+        let device = self.device.clone();
+        if self.is_shared {
+            let cancel =
+                CancelClaim::new(device, EMBEDDED_GATEWAY_ID, INCARNATION, self.connection_id);
+            drop(self.directory.submit_as(CallStyle::Async, vec![Command::CancelClaim(cancel)]));
+        } else {
+            // A cancellation would raise the store to format 10.
+            self.directory.listeners.note_abandoned_claim(device, self.connection_id);
         }
     }
 }
@@ -55,12 +67,17 @@ impl GatewayBackend for EmbeddedGateway {
         let command =
             if is_shared { Command::ClaimShared(login) } else { Command::ClaimWithToken(login) };
         Box::pin(async move {
-            let cancellation = is_shared.then(|| {
-                CancelClaim::new(device.clone(), EMBEDDED_GATEWAY_ID, INCARNATION, connection_id)
-            });
-            let mut unanswered = UnansweredTab { directory: &self.directory, cancellation };
+            self.directory.listeners.add_connection(&self.table, connection_id);
+            let mut unanswered = UnansweredClaim {
+                directory: &self.directory,
+                device: &device,
+                connection_id,
+                is_shared,
+                is_answered: false,
+            };
             let reply = self.directory.submit(vec![command]).await;
-            unanswered.cancellation = None;
+            unanswered.is_answered = true;
+            drop(unanswered);
             let claimed = match reply? {
                 Reply::Claimed(claimed) => claimed,
                 Reply::TabRefused(refusal) => return Ok(ClaimResult::NoTab(refusal)),
@@ -83,10 +100,17 @@ impl GatewayBackend for EmbeddedGateway {
     }
 
     fn release(&self, session: Session) -> DirectoryFuture<'static, ()> {
+        // Dropping a connection waits for no sync, also if the connection is a blocking one.
+        let released = self.directory.submit_as(CallStyle::Async, vec![build_release(session)]);
+        Box::pin(async move { released.await.map(drop) })
+    }
+
+    fn release_and_wait(&self, session: Session) -> DirectoryFuture<'static, ()> {
         self.directory.release_all([session])
     }
 
-    fn note_disconnect(&self, user: &[u8]) {
+    fn note_disconnect(&self, connection_id: u64, user: &[u8]) {
+        self.directory.listeners.remove_connection(connection_id);
         self.directory.listeners.mark_user(user);
     }
 
