@@ -16,6 +16,7 @@ use std::{error::Error, fs, io::Write, path::Path};
 use bytes::Bytes;
 use switchboard_engine::{
     DeviceId, Durability, Enqueue, MessageKind, Options, Store, StoreError,
+    fs::sim::Random,
     log::{AppendError, LogOptions},
 };
 
@@ -159,6 +160,8 @@ fn device(mailbox: u64) -> DeviceId {
 
 fn new_message(number: u64) -> Enqueue {
     let to = device(number % MAILBOXES);
+    // A body that compresses would not fill the disk.
+    let mut random = Random::new(number);
     Enqueue {
         to_user: to.user,
         to_device: to.device,
@@ -166,6 +169,6 @@ fn new_message(number: u64) -> Enqueue {
         from: DeviceId::new("filler", 1),
         ttl_ms: 0,
         kind: MessageKind::Content,
-        body: Bytes::from(vec![number as u8; BODY_BYTES]),
+        body: Bytes::from_iter((0..BODY_BYTES).map(|_| random.next() as u8)),
     }
 }

@@ -59,6 +59,7 @@ pub mod limits;
 pub mod log;
 mod log_id;
 mod machine_memory;
+mod memory_trim;
 #[doc(hidden)]
 pub mod os;
 #[doc(hidden)]
@@ -131,7 +132,8 @@ pub mod types {
             owner::{DirectoryKind, WrongDirectory},
         },
         store::{
-            AsyncValueWatch, StoreRestoreError, StoreUsage, ValueEvent, ValueIter, ValueWatch,
+            AsyncValueWatch, StoreRestoreError, StoreUsage, UserCursor, ValueEvent, ValueIter,
+            ValueWatch,
         },
         value::{
             Fields, SortedSet, ValueChange, ValueInfo, ValueKind, ValueLimitError, ValueStats,

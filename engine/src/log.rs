@@ -380,6 +380,12 @@ impl Log {
         self.shared().index.read().group(group).map_or(0, GroupIndex::retained_bytes)
     }
 
+    /// The memory of the cached payloads, and of the index of a group.
+    pub(crate) fn memory_bytes(&self, group: GroupId) -> u64 {
+        let index = self.shared().index.read();
+        (index.cached_bytes() + index.group(group).map_or(0, GroupIndex::index_bytes)) as u64
+    }
+
     /// Free space on the disk. This makes a system call that takes about a microsecond.
     #[must_use]
     pub fn space(&self) -> Space {

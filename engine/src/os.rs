@@ -16,8 +16,12 @@ pub(crate) use unix::*;
 #[cfg(windows)]
 pub(crate) use windows::*;
 
-/// Gives the free pages of the C library's allocator back to the system. glibc keeps all that lie below
-/// a block in use. Other allocators return such pages by themselves. No option of the allocator changes.
+/// glibc keeps all free pages that lie below a block in use. Other allocators return them by themselves.
+pub(crate) const KEEPS_FREED_MEMORY: bool =
+    cfg!(all(target_os = "linux", target_env = "gnu", not(miri)));
+
+/// Gives the free pages of the C library's allocator back to the system. No option of the allocator
+/// changes.
 #[allow(unsafe_code)]
 pub(crate) fn release_freed_memory() {
     #[cfg(all(target_os = "linux", target_env = "gnu", not(miri)))]

@@ -28,6 +28,7 @@ mod formats;
 #[cfg(feature = "serde")]
 mod json;
 mod maintenance;
+mod memory;
 mod open;
 mod process;
 mod scope;
@@ -36,6 +37,7 @@ mod threads;
 mod time;
 mod turns;
 mod upkeep;
+mod users;
 mod values;
 mod watch;
 
@@ -51,6 +53,7 @@ pub use batch::Batch;
 pub use error::{StoreError, StoreOpenError, StoreRestoreError, ValueError};
 pub use maintenance::StoreUsage;
 pub use turns::{UpdateTurn, UpdateTurns};
+pub use users::UserCursor;
 pub use values::{ValueIter, Values};
 pub use watch::{AsyncValueWatch, ValueEvent, ValueWatch};
 
@@ -365,7 +368,7 @@ impl Store {
         }
     }
 
-    /// Changes the limits.
+    /// Changes the limits. Refuses them as `Invalid` unless they [are valid](Rules::is_valid).
     pub fn set_rules(&self, rules: Rules) -> Result<(), StoreError> {
         match self.commit_one(Command::SetRules(rules))? {
             Reply::Done(CommandStatus::Ok) => Ok(()),

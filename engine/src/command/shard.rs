@@ -56,7 +56,16 @@ impl Default for Rules {
 }
 
 impl Rules {
-    /// Whether each limit is within the range that the engine supports.
+    /// Whether each limit is within its range:
+    ///
+    /// | limit | range |
+    /// |---|---|
+    /// | `mailbox_messages_max`, `mailbox_bytes_max` | from 10 |
+    /// | `devices_max` | 1 to 16 |
+    /// | `ttl_ms_max` | 1 ms to 30 days |
+    /// | `device_idle_ms` | from `ttl_ms_max` |
+    /// | `dedup_horizon_ms` | from 1 |
+    /// | `dedup_ids_max` | from 8 |
     pub fn is_valid(&self) -> bool {
         self.mailbox_messages_max >= limits::MAILBOX_RECEIPTS_DIVISOR
             && self.mailbox_bytes_max >= u64::from(limits::MAILBOX_RECEIPTS_DIVISOR)

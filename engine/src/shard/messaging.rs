@@ -247,6 +247,10 @@ impl Shard {
         self.state().sessions().find_sessions(gateways, cursor, count_min)
     }
 
+    pub(crate) fn list_users_of_bucket(&self, bucket: usize) -> Vec<Bytes> {
+        self.state().sessions().list_users_of_bucket(bucket)
+    }
+
     /// How `user` treats a message of `sender`. `default` applies if the user has no policy.
     #[must_use]
     pub fn sender_access(&self, user: &[u8], sender: &[u8], default: AccessPolicy) -> SenderAccess {

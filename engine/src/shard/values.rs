@@ -154,6 +154,16 @@ impl Shard {
         })
     }
 
+    /// The first user after `after` who has a value at `now_ms`, by length and then by bytes. An empty
+    /// `after` is before all users.
+    pub(crate) fn find_user_with_values(&self, after: &[u8], now_ms: u64) -> Option<Bytes> {
+        let mut rest = NameRange::of_values();
+        rest.start_after_prefix(ValueKey::of_user(after).name());
+        let name = self.find_first_live(rest, now_ms)?.0.key();
+        let (user, ..) = name.parts();
+        Some(Bytes::copy_from_slice(user))
+    }
+
     fn find_first_live(&self, mut range: NameRange, now_ms: u64) -> Option<ValueInfo> {
         let is_live =
             |info: &ValueInfo| info.0.expires_at_ms() > now_ms && self.owns_value(&info.0.key());

@@ -29,8 +29,13 @@ use self::dropped_writes::{CallResult, DroppedWrites};
 pub(super) use self::expiry::ExpiryBacklog;
 use self::gatherer::CallGatherer;
 use super::{
-    CommitMode, GROUP, StoreError, checkpointer::StoreCheckpointer, error::has_left_log_unchanged,
-    process::OwnerProcess, session_listeners::SessionListeners, time::StoreTime,
+    CommitMode, GROUP, StoreError,
+    checkpointer::StoreCheckpointer,
+    error::has_left_log_unchanged,
+    memory::{CONNECTION_BYTES, MemoryWatch, estimate_state_bytes},
+    process::OwnerProcess,
+    session_listeners::SessionListeners,
+    time::StoreTime,
 };
 use crate::{
     Clock, Command, CommandStatus, EntryBuilder, EntryPayload, Reply, Shard, ValueOperation,
@@ -67,6 +72,8 @@ pub(super) struct Committer {
     on_queued: Option<SyncSender<()>>,
     /// Set when it is unknown whether an entry is durable. No call is accepted after that.
     is_closed: AtomicBool,
+    /// The last field, so that it is dropped after the log and the shard.
+    pub(super) memory: MemoryWatch,
 }
 
 /// The commands of one call may be spread over several entries.
@@ -136,6 +143,7 @@ impl Committer {
             on_arrival,
             on_queued,
             is_closed: AtomicBool::new(false),
+            memory: MemoryWatch::default(),
         }
     }
 
@@ -343,7 +351,17 @@ impl Committer {
                 }
             }
         }
+        // A burst can end between two rounds of the upkeep.
+        if self.is_check_due() {
+            self.note_memory_use();
+        }
         own_result
+    }
+
+    pub(super) fn note_memory_use(&self) {
+        let connection_bytes = self.listeners.count_connections() as u64 * CONNECTION_BYTES;
+        let log_bytes = self.log.memory_bytes(GROUP);
+        self.memory.note_use(estimate_state_bytes(&self.shard) + connection_bytes + log_bytes);
     }
 
     /// How long a commit waits for the disk.

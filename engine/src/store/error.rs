@@ -7,7 +7,10 @@ use thiserror::Error;
 use crate::{
     ApplyError, CheckpointError, CommandStatus, FetchError, ImportError, ShardOpenError,
     ValueLimitError, WrongDirectory,
-    limits::{BATCH_WRITES_MAX, USER_VALUES_MAX},
+    limits::{
+        BATCH_WRITES_MAX, DEDUP_SLICES, DEVICES_MAX, MAILBOX_RECEIPTS_DIVISOR, TTL_MS_MAX,
+        USER_VALUES_MAX,
+    },
     log::{AppendError, LogOpenError},
 };
 
@@ -27,7 +30,7 @@ pub enum StoreOpenError {
     #[error("the operating system provides no random bytes: {0}")]
     Random(#[source] io::Error),
     /// A limit in [`Options::rules`](crate::Options::rules) is out of its range.
-    #[error("invalid `rules`: a limit is out of its range")]
+    #[error("invalid `rules`: a limit is out of its range. {}", describe_rule_ranges())]
     Rules,
     /// A new store cannot be initialized.
     #[error(transparent)]
@@ -55,8 +58,9 @@ impl From<WrongDirectory> for StoreOpenError {
 #[derive(Debug, Error)]
 pub enum StoreError {
     /// The command was refused and nothing has changed. With [`CommandStatus::Overloaded`], the log
-    /// may need a new file while the process has no free file descriptor: try again later.
-    #[error("the store refused the command: {status:?}")]
+    /// may need a new file while the process has no free file descriptor: try again later. A read-only
+    /// store refuses each change as [`CommandStatus::Invalid`].
+    #[error("the store refused the command: {status:?}{}", explain_refusal(*.status))]
     Refused {
         /// The reason.
         status: CommandStatus,
@@ -92,6 +96,26 @@ impl StoreError {
             _ => false,
         }
     }
+}
+
+/// [`StoreError::Refused`] is released and has only a status, so this names each possible cause.
+fn explain_refusal(status: CommandStatus) -> String {
+    if status != CommandStatus::Invalid {
+        return String::new();
+    }
+    format!(
+        ". Either the store is read-only, as each snapshot is, or the call exceeds a limit. {}",
+        describe_rule_ranges()
+    )
+}
+
+fn describe_rule_ranges() -> String {
+    format!(
+        "`Rules` need: `mailbox_messages_max` and `mailbox_bytes_max` from \
+         {MAILBOX_RECEIPTS_DIVISOR}, `devices_max` 1 to {DEVICES_MAX}, `ttl_ms_max` 1 to \
+         {TTL_MS_MAX}, `device_idle_ms` from `ttl_ms_max`, `dedup_horizon_ms` from 1, and \
+         `dedup_ids_max` from {DEDUP_SLICES}"
+    )
 }
 
 /// Why a call on values has failed. Nothing has changed, unless [`Self::may_have_taken_effect`].

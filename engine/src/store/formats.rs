@@ -6,6 +6,9 @@ use crate::{
     format::{FORMAT_LASTING_REVOCATIONS, FORMAT_MESSAGES_FOR_ONE_DEVICE, FORMAT_TABS},
 };
 
+/// Release 0.7.0 can open a store of this format.
+pub(super) const NEW_STORE_FORMAT: u32 = 9;
+
 /// The command that has to precede these commands of the directory, in a store of format `active`.
 pub(super) fn find_format_raise(active: u32, commands: &[Command]) -> Option<Command> {
     let needed = commands.iter().map(needed_format).max()?;
@@ -34,8 +37,12 @@ fn needed_format(command: &Command) -> u32 {
 
 #[cfg(test)]
 mod tests {
+    use std::time::{Duration, UNIX_EPOCH};
+
     use super::*;
-    use crate::{ALL_DEVICES, DeviceId, MessageKind, Revoke};
+    use crate::{
+        ALL_DEVICES, Clock as _, DeviceId, MessageKind, Options, Revoke, Store, SystemClock,
+    };
 
     fn message(to_device: u16) -> Command {
         Command::Enqueue(Enqueue {
@@ -47,6 +54,21 @@ mod tests {
             kind: MessageKind::Content,
             body: "".into(),
         })
+    }
+
+    #[test]
+    fn a_new_store_has_format_9_until_a_write_needs_format_10() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || Store::open(&dir, Options::default()).unwrap();
+        drop(open());
+        let store = open();
+        assert_eq!(store.shard.format(), 9);
+        let issued_at = UNIX_EPOCH + Duration::from_millis(SystemClock::new().unix_ms());
+        let gateway = store.directory().gateway("edge").unwrap();
+        gateway.connect(("bob", 1), issued_at).unwrap().send(1, ("ann", 1), "").unwrap();
+        assert_eq!(store.shard.format(), 9);
+        gateway.connect_shared("bob", issued_at).unwrap();
+        assert_eq!(store.shard.format(), 10);
     }
 
     #[test]

@@ -4,9 +4,9 @@ use std::io::{self, Write};
 
 use bytes::Bytes;
 
-use super::{Store, StoreError, refused_error};
+use super::{Store, StoreError, memory::estimate_state_bytes, refused_error};
 use crate::{
-    Command, CommandStatus, Erase, EraseReply, ExportError, Reply, Sweep,
+    Command, CommandStatus, Erase, EraseReply, ExportError, Reply, ShardStats, Sweep,
     fs::{OpenMode, is_file_reused},
     limits::SWEEP_SESSIONS_MAX,
     log::{AppendError, Space},
@@ -19,14 +19,19 @@ use crate::{
 pub struct StoreUsage {
     /// The values of all namespaces and users. An expired value counts until its memory is freed.
     pub keys: u64,
-    /// An estimate of the memory that the values and their indexes take.
+    /// The users who have a session, waiting messages, or a device besides the first. Values alone do
+    /// not count.
+    pub users: u64,
+    /// The messages in all mailboxes. An expired message counts until its memory is freed.
+    pub messages: u64,
+    /// An estimate of the memory that values, users, messages and remembered message ids take.
     pub memory_bytes: u64,
     /// The size of the store's files.
     pub disk_bytes: u64,
 }
 
 impl Store {
-    /// Counts keys, memory and disk space. It reads the sizes of the files.
+    /// Counts keys, users, messages, memory and disk space. It reads the sizes of the files.
     pub fn usage(&self) -> io::Result<StoreUsage> {
         self.committer.check_process().map_err(io::Error::other)?;
         let mut disk_bytes = 0;
@@ -40,8 +45,10 @@ impl Store {
                 }
             }
         }
-        let stats = self.value_stats();
-        Ok(StoreUsage { keys: stats.values, memory_bytes: stats.memory_bytes, disk_bytes })
+        let keys = self.value_stats().values;
+        let ShardStats { users, messages, .. } = self.stats();
+        let memory_bytes = estimate_state_bytes(&self.shard);
+        Ok(StoreUsage { keys, users, messages, memory_bytes, disk_bytes })
     }
 
     /// Ends all sessions of a gateway, for example after its crash. Returns their number.

@@ -35,13 +35,14 @@ use super::{
     checkpointer::StoreCheckpointer,
     committer::{Committer, wake_channel},
     embedded_directory::EmbeddedDirectory,
+    formats::NEW_STORE_FORMAT,
     process::OwnerProcess,
     threads::StoreThreads,
     upkeep::StoreUpkeep,
 };
 use crate::{
     CheckpointError, Command, CommandStatus, ExportHeader, ImportError, Init, Position, Reply,
-    Restoration, Rules, Shard, ShardOptions,
+    RequireFormat, Restoration, Rules, Shard, ShardOptions,
     fs::{Files, OpenMode, ReadOnlyFiles, UnlockedFiles, lacks_space},
     hold_data_dir,
     log::{self, FileError, Log, LogOpenError, LogUse, Record, WriterMode, read_disk_id},
@@ -152,6 +153,7 @@ impl Store {
             store.initialize(&*options.files, options.rules)?;
         }
         committer.checkpointer.catch_up();
+        committer.note_memory_use();
         store.directory.sweep_at_open();
         if let Some(channel) = commits {
             store.threads.start_commits(committer, channel).map_err(no_thread)?;
@@ -160,13 +162,15 @@ impl Store {
         Ok(store)
     }
 
-    /// Initializes a new store by committing `Init`.
+    /// Initializes a new store. One entry has both commands, so no crash leaves it in an old format.
     fn initialize(&self, files: &dyn Files, rules: Rules) -> Result<(), StoreOpenError> {
         let mut dedup_key = [0; 16];
         files.fill_random(&mut dedup_key).map_err(StoreOpenError::Random)?;
         let init = Init { generation: 0, dedup_key, rules };
-        match self.committer.commit(vec![Command::Init(init)])?.as_slice() {
-            [Reply::Done(CommandStatus::Ok)] => Ok(()),
+        let format = RequireFormat::new(NEW_STORE_FORMAT);
+        let commands = vec![Command::Init(init), Command::RequireFormat(format)];
+        match self.committer.commit(commands)?.as_slice() {
+            [Reply::Done(CommandStatus::Ok), Reply::Done(CommandStatus::Ok)] => Ok(()),
             _ => Err(StoreOpenError::Rules),
         }
     }
@@ -199,6 +203,7 @@ impl Store {
         if self.for_watches.lock().take().is_none() {
             return Ok(());
         }
+        self.committer.note_memory_use();
         self.directory.close();
         let repaired = self.upkeep.file_watch.repair();
         self.committer.checkpointer.cancel_unless_overdue();

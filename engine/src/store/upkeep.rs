@@ -1,5 +1,5 @@
 //! What an embedded store does without being called. Once a second it frees expired data, checks
-//! its files, and defragments and compacts if that is due.
+//! its files, and defragments, compacts and trims if that is due.
 //!
 //! The check notices the files that another program takes from an open store:
 //!
@@ -82,6 +82,8 @@ impl StoreUpkeep {
             committer.checkpointer.note_result(compacted.err());
         }
         committer.request_space_check();
+        committer.note_memory_use();
+        committer.memory.finish_round();
     }
 
     fn check_surroundings(&self) {

@@ -300,6 +300,11 @@ impl NameRange {
         Self::with_prefix(&[])
     }
 
+    /// All names that are not [reserved](ValueKey::is_reserved).
+    pub(crate) fn of_values() -> Self {
+        Self { end: Some(ValueKey::of_trim()), ..Self::all() }
+    }
+
     pub(crate) fn with_prefix(prefix: &[u8]) -> Self {
         let last = prefix.iter().rposition(|byte| *byte < u8::MAX);
         let end = last.map(|at| ValueKey::join(&[&prefix[..at], &[prefix[at] + 1]]));

@@ -4,6 +4,7 @@ mod accidents;
 mod calls;
 mod clocks;
 mod directory;
+mod directory_threads;
 mod disk_use;
 #[cfg(unix)]
 mod forks;
@@ -21,6 +22,7 @@ mod slow_callers;
 mod small_disk;
 mod snapshots;
 mod updates;
+mod users;
 mod values;
 mod watch_bursts;
 
@@ -30,7 +32,7 @@ use bytes::Bytes;
 use switchboard_engine::{
     Ack, CheckpointError, CommandStatus, DeviceId, Enqueue, ManualClock, MessageKind, Options,
     Rules, Store, StoreError,
-    fs::sim::SimFiles,
+    fs::sim::{Random, SimFiles},
     log::{AppendError, LogOptions, WriterMode},
 };
 
@@ -68,6 +70,12 @@ fn message(id: u64, to: &DeviceId, body: &[u8]) -> Enqueue {
         kind: MessageKind::Content,
         body: Bytes::copy_from_slice(body),
     }
+}
+
+/// Bytes that do not compress, so that a body file stores them as they are.
+fn noise(seed: u64, len: usize) -> Vec<u8> {
+    let mut random = Random::new(seed);
+    (0..len).map(|_| random.next() as u8).collect()
 }
 
 fn fetch_bodies(store: &Store, device: &DeviceId) -> Vec<Bytes> {
@@ -259,14 +267,16 @@ fn messages_expire_without_writes() {
 }
 
 #[test]
-fn rules_out_of_range_are_refused() {
+fn rules_out_of_range_are_refused_with_their_ranges() {
     let files = SimFiles::new(5);
     let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
     let rules = Rules { devices_max: 0, ..Rules::default() };
     let opened = Store::open(Path::new("/store"), Options { rules, ..options(&files, &clock) });
-    assert!(opened.is_err());
     let store = open(&files, &clock);
-    assert!(store.set_rules(rules).is_err());
+    for error in [opened.unwrap_err().to_string(), store.set_rules(rules).unwrap_err().to_string()]
+    {
+        assert!(error.contains("`devices_max` 1 to 16"), "{error}");
+    }
     store.set_rules(Rules { devices_max: 2, ..Rules::default() }).expect("rules");
     store.claim(&DeviceId::new("bob", 2), 1, 1).expect("a second device");
     assert!(store.claim(&DeviceId::new("bob", 3), 1, 1).is_err(), "a third device");
@@ -355,7 +365,7 @@ fn a_full_disk_refuses_messages_and_takes_acks_until_there_is_space_again() {
     let mut number = 0;
     for _ in 0..5 {
         let refused = loop {
-            let item = message(number, &devices[number as usize % 4], &[number as u8; 3_000]);
+            let item = message(number, &devices[number as usize % 4], &noise(number, 3_000));
             match store.enqueue(&[item]) {
                 Ok(_) => number += 1,
                 Err(error) => break error,
@@ -394,7 +404,7 @@ fn a_batch_that_fills_the_disk_returns_the_replies_for_its_stored_messages() {
     options.log.writer = WriterMode::Stepped;
     let store = Store::open(Path::new("/store"), options).expect("open");
     let to = DeviceId::new("bob", 1);
-    let items: Vec<Enqueue> = (0..300).map(|n| message(n, &to, &[n as u8; 65_536])).collect();
+    let items: Vec<Enqueue> = (0..300).map(|n| message(n, &to, &noise(n, 65_536))).collect();
     let replies = store.enqueue(&items).expect("some messages are stored");
     let statuses: Vec<CommandStatus> = replies.iter().map(|reply| reply.status).collect();
     let stored = statuses.iter().take_while(|status| **status == CommandStatus::Ok).count();

@@ -67,6 +67,10 @@ impl GroupIndex {
         self.first_index..self.end_index()
     }
 
+    pub(crate) fn index_bytes(&self) -> usize {
+        self.entries.len() * size_of::<IndexedEntry>()
+    }
+
     fn end_index(&self) -> u64 {
         self.first_index.saturating_add(self.entries.len() as u64)
     }

@@ -6,6 +6,7 @@ use std::{
 };
 
 use crate::budget::{BackgroundBudget, Urgency, pause_if_due};
+use crate::memory_trim::request_trim;
 use crate::value::{BlockCell, BlockRef, EpochGuard};
 
 /// The number of a cell. The id of a removed name is used again.
@@ -80,6 +81,7 @@ impl Drop for RecordCells {
                         pause_if_due();
                     }
                 }
+                request_trim();
             };
             // If no thread starts, the closure is dropped here, and the shelves with it.
             let _ = thread::Builder::new().name("free-values".into()).spawn(free);

@@ -85,8 +85,12 @@ pub enum DirectoryError {
     /// The recipient's policy or rule refuses the sender.
     #[error("{recipient} accepts no messages from {sender:?}")]
     NotAllowed { sender: DeviceId, recipient: Devices },
-    /// No addressed mailbox has room, or room for this sender.
-    #[error("the mailbox of {recipient} is full: send again when it has been read")]
+    /// No addressed mailbox has room for this sender. Of 10,000 places, one sender gets 2,813, or 7,189
+    /// with [`SenderRule::Allowed`](super::SenderRule::Allowed). [`SYSTEM_USER`] gets all.
+    #[error(
+        "the mailbox of {recipient} is full, or this sender has used up its share of it: send again \
+         when it has been read, or raise the share with the sender rule `allowed`"
+    )]
     MailboxFull { recipient: Devices },
     /// The user has as many rules as a list holds.
     #[error("{user} has too many rules for senders: remove some")]

@@ -213,7 +213,7 @@ pub enum SenderRule {
     /// The user's policy decides.
     #[default]
     Unset,
-    /// They arrive under every policy.
+    /// They arrive under every policy, and may fill a larger share of a mailbox.
     Allowed,
     /// They are accepted and discarded, so the sender does not notice.
     Blocked,

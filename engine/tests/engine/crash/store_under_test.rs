@@ -12,7 +12,7 @@ use switchboard_engine::fs::Files;
 use switchboard_engine::fs::sim::{Random, SimFiles};
 use switchboard_engine::{
     Clock, Command, CommandStatus, Enqueue, GroupId, Init, LogId, ManualClock, Options, Reply,
-    Rules, Store, StoreError, group_of_shard,
+    RequireFormat, Rules, Store, StoreError, group_of_shard,
 };
 
 use super::command_generator::{CommandGenerator, CommandSet, all_devices, random_pause_ms};
@@ -51,7 +51,10 @@ impl SystemUnderTest for StoreUnderTest {
             store: None,
             reference: ReferenceShard::new(GROUP),
             applied: 0,
-            in_flight_call: Some((START_MS, vec![init])),
+            in_flight_call: Some((
+                START_MS,
+                vec![init, Command::RequireFormat(RequireFormat::new(9))],
+            )),
             commands: CommandGenerator::default(),
         }
     }

@@ -9,12 +9,12 @@ use std::{
 };
 
 use switchboard_engine::{
-    DeviceId, DirectoryError, ManualClock, Store,
-    directory::{ConnectionEnd, blocking::Connection},
+    Clock as _, DeviceId, DirectoryError, ManualClock, Store, SystemClock,
+    directory::{ConnectionEnd, SYSTEM_USER, SenderRule, blocking::Connection},
     fs::sim::SimFiles,
 };
 
-use super::{START_MS, message, open, options};
+use super::{START_MS, calls::open_mapped, message, open, options};
 
 fn start() -> (SimFiles, Arc<ManualClock>, Store) {
     let files = SimFiles::new(1);
@@ -23,8 +23,13 @@ fn start() -> (SimFiles, Arc<ManualClock>, Store) {
     (files, clock, store)
 }
 
-fn login_time() -> SystemTime {
+pub(super) fn login_time() -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_millis(START_MS)
+}
+
+/// For a store with the system's clock.
+pub(super) fn fresh_login_time() -> SystemTime {
+    SystemTime::UNIX_EPOCH + Duration::from_millis(SystemClock::new().unix_ms())
 }
 
 fn connect(store: &Store, user: &str) -> Connection {
@@ -91,7 +96,6 @@ fn connections_and_watches_notice_the_calls_on_sessions_and_mailboxes() {
     assert_eq!(&*watch.next().unwrap().sessions[0].gateway, "bob");
     assert_eq!(bob.next().unwrap().unwrap().body(), "before");
 
-    // The first call of the directory has raised the format, in which ids have another hash.
     let replies = store.enqueue(&[message(1, &device, b"before"), message(2, &device, b"after")]);
     assert_eq!(replies.unwrap()[0].status, switchboard_engine::CommandStatus::Duplicate);
     assert_eq!(bob.next().unwrap().unwrap().body(), "after");
@@ -140,4 +144,33 @@ fn expired_messages_do_not_count_as_waiting() {
     assert_eq!(store.directory().devices("bob").unwrap()[0].waiting_messages, 1);
     clock.advance(ttl);
     assert_eq!(store.directory().devices("bob").unwrap()[0].waiting_messages, 0);
+}
+
+#[test]
+fn each_of_many_gateways_is_named_for_its_own_connections() {
+    let (_files, _clock, store) = start();
+    let mut connections = Vec::from_iter((0..50).map(|user| connect(&store, &format!("u{user}"))));
+    drop(connections.remove(7));
+    for user in (0..50).map(|user| format!("u{user}")) {
+        let sessions = store.directory().locate(&user).unwrap();
+        let gateway = sessions.first().map(|session| &*session.gateway);
+        assert_eq!(gateway, (user != "u7").then_some(&*user));
+    }
+}
+
+#[test]
+fn a_sender_whose_share_is_used_up_learns_of_the_rule_that_raises_it() {
+    let (store, _dir) = open_mapped();
+    let directory = store.directory();
+    let mut ids = 0..;
+    let mut fill = |sender| {
+        let refusal = ids.find_map(|id| directory.send((sender, 1), id, "bob", "").err()).unwrap();
+        assert!(matches!(refusal, DirectoryError::MailboxFull { .. }));
+        assert!(refusal.to_string().contains("share with the sender rule"), "{refusal}");
+        store.purge(&DeviceId::new("bob", 1), "test").unwrap().messages
+    };
+    assert_eq!(fill("alice"), 2_813);
+    directory.set_sender_rule("bob", "alice", SenderRule::Allowed).unwrap();
+    assert_eq!(fill("alice"), 7_189);
+    assert_eq!(fill(SYSTEM_USER), 10_000);
 }

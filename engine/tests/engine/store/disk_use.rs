@@ -9,7 +9,7 @@ use switchboard_engine::{
     log::WriterMode,
 };
 
-use super::{START_MS, fetch_bodies, is_disk_full, message, options};
+use super::{START_MS, fetch_bodies, is_disk_full, message, noise, options};
 
 pub(super) const SEGMENT_BYTES: u64 = 64 * 1024;
 const HOUR: Duration = Duration::from_secs(3600);
@@ -71,7 +71,7 @@ fn an_idle_store_gives_back_the_space_of_deleted_and_expired_data() {
         let count = 900_000 / len as u64;
         store.put("kept", [1; 9_000], None).unwrap();
         for n in 0..count {
-            store.values().of_user("ann").put(n.to_le_bytes(), vec![7; len], HOUR).unwrap();
+            store.values().of_user("ann").put(n.to_le_bytes(), noise(n, len), HOUR).unwrap();
             store.enqueue(&[Enqueue { ttl_ms: 1_000, ..message(n, &bob, &[7; 100]) }]).unwrap();
         }
         stay_idle(&store);
@@ -106,7 +106,7 @@ fn a_store_that_refuses_writes_accepts_them_again_after_some_deletes() {
         options.log.reserve_bytes = 6 * SEGMENT_BYTES;
         files.set_capacity(Some(3 << 20));
         let store = Store::open("/store", options).unwrap();
-        let put = |n: u32| match store.put(n.to_le_bytes(), vec![7; len], None) {
+        let put = |n: u32| match store.put(n.to_le_bytes(), noise(n.into(), len), None) {
             Err(ValueError::Store(error)) if is_disk_full(&error) => false,
             result => result.unwrap() > 0,
         };

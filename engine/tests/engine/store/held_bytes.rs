@@ -4,7 +4,7 @@ use std::{fs, io::Write, path::Path};
 
 use switchboard_engine::{DeviceId, Options, Store};
 
-use super::message;
+use super::{message, noise};
 
 const BODY: &[u8] = b"for bob only";
 
@@ -22,22 +22,12 @@ fn overwrite_files(dir: &Path) {
     }
 }
 
-/// Bytes that do not compress, so that a body file stores them as they are.
-fn noise(len: usize) -> Vec<u8> {
-    let mut state = 1_u64;
-    let next_byte = |_| {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (state >> 56) as u8
-    };
-    (0..len).map(next_byte).collect()
-}
-
 #[test]
 fn bodies_and_large_values_stay_the_same_when_their_files_are_written_again() {
     for takes_checkpoint in [false, true] {
         let dir = tempfile::tempdir().unwrap();
         let bob = DeviceId::new("bob", 1);
-        let large = noise(60_000);
+        let large = noise(1, 60_000);
         let store = Store::open(&dir, Options::default()).unwrap();
         store.enqueue(&[message(1, &bob, BODY), message(2, &bob, &large)]).unwrap();
         store.put("large", &large, None).unwrap();

@@ -1,16 +1,31 @@
-//! Directories that release 0.3.0 has written.
+//! Directories that release 0.3.0 has written, and how a new store differs from them.
 
 use std::{path::Path, process::Command, sync::Arc};
 
-use switchboard_engine::{DeviceId, Durability, ManualClock, Options, Store};
+use switchboard_engine::{ALL_DEVICES, DeviceId, Durability, ManualClock, Options, Store};
 
-use super::{START_MS, fetch_bodies, values::SECOND};
+use super::{
+    START_MS, fetch_bodies, message,
+    values::{SECOND, start},
+};
 
 const ARCHIVE: &str = "tests/engine/store/released/stores-0.3.tar.gz";
 /// In `mapped-killed`, only the mapped tail has the writes after the checkpoint.
 const DIRS: [&str; 4] = ["synced-closed", "synced-killed", "mapped-closed", "mapped-killed"];
 /// Each has the same writes and a message. A checkpoint was taken between them.
 const NAMESPACES: [&str; 2] = ["checkpoint", "log"];
+
+fn unpack_stores() -> tempfile::TempDir {
+    let root = tempfile::tempdir().unwrap();
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(ARCHIVE);
+    let tar = Command::new("tar").arg("-xzf").arg(archive).current_dir(&root).status();
+    assert!(tar.unwrap().success());
+    root
+}
+
+fn options() -> Options {
+    Options { clock: Arc::new(ManualClock::at_unix_ms(START_MS)), ..Options::default() }
+}
 
 fn check_contents(store: &Store) {
     for namespace in NAMESPACES {
@@ -32,12 +47,8 @@ fn check_contents(store: &Store) {
 #[test]
 fn closed_and_killed_stores_open_whole_in_both_durabilities() {
     for durability in [Durability::Synced, Durability::Mapped] {
-        let root = tempfile::tempdir().unwrap();
-        let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(ARCHIVE);
-        let tar = Command::new("tar").arg("-xzf").arg(archive).current_dir(&root).status();
-        assert!(tar.unwrap().success());
-        let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
-        let options = Options { clock, ..Options::default() };
+        let root = unpack_stores();
+        let options = options();
         for dir in DIRS.map(|name| root.path().join(name)) {
             check_contents(&Store::open_read_only(&dir, options.clone()).unwrap());
             let store = Store::open_with(&dir, options.clone(), durability).unwrap();
@@ -49,4 +60,30 @@ fn closed_and_killed_stores_open_whole_in_both_durabilities() {
             check_contents(&Store::open(&dir, options.clone()).unwrap());
         }
     }
+}
+
+/// Sends one notice with one id to 100 users, and returns how many get it.
+fn count_stored_notices(store: &Store, id: u64) -> u64 {
+    let before = store.stats().messages;
+    let notice = |user| message(id, &DeviceId::new(format!("user-{user}"), ALL_DEVICES), b"notice");
+    store.enqueue(&Vec::from_iter((0..100).map(notice))).unwrap();
+    store.stats().messages - before
+}
+
+#[test]
+fn in_a_new_store_an_id_is_a_repeat_only_for_the_same_recipient() {
+    let (store, _) = start();
+    assert_eq!(count_stored_notices(&store, 1), 100);
+    assert_eq!(count_stored_notices(&store, 1), 0);
+}
+
+#[test]
+fn an_old_store_keeps_its_format_until_the_first_write_of_its_directory() {
+    let root = unpack_stores();
+    let store = Store::open(root.path().join(DIRS[0]), options()).unwrap();
+    assert_eq!(count_stored_notices(&store, 1_000), 1);
+    store.directory().send(("ann", 1), 1, "bob", "hello").unwrap();
+    // The new format hashes ids in another way, and still finds those of the old one.
+    assert_eq!(count_stored_notices(&store, 1_000), 0);
+    assert_eq!(count_stored_notices(&store, 1_001), 100);
 }

@@ -2,9 +2,11 @@
 
 use std::{ops::Range, path::Path, process::Command, sync::Arc, thread};
 
-use switchboard_engine::{Durability, MachineMemory, ManualClock, Options, Store, log::WriterMode};
+use switchboard_engine::{
+    Ack, DeviceId, Durability, MachineMemory, ManualClock, Options, Store, log::WriterMode,
+};
 
-use super::{START_MS, run_alone};
+use super::{START_MS, message, run_alone};
 
 const SESSIONS: u64 = 32_000;
 const SESSION_BYTES: usize = 2_000;
@@ -13,12 +15,16 @@ const WORKERS: u64 = 4;
 const FIRST_RUN_DIR: &str = "SWITCHBOARD_TEST_FIRST_RUN";
 
 /// The store has no threads, so its upkeep runs only when a test says so.
-fn open(dir: &Path) -> Store {
+fn options() -> Options {
     let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
     let mut options = Options { clock, checkpoint_bytes: u64::MAX, ..Options::default() };
     options.log.writer = WriterMode::Stepped;
     options.log.segment_bytes = 8 << 20;
-    Store::open_with(dir, options, Durability::Mapped).unwrap()
+    options
+}
+
+fn open(dir: &Path) -> Store {
+    Store::open_with(dir, options(), Durability::Mapped).unwrap()
 }
 
 fn resident_kib() -> u64 {
@@ -111,4 +117,72 @@ fn memory_follows_values_that_shrink_and_is_not_needed_twice_meanwhile() {
             assert_eq!(store.state_hash(), state);
         },
     );
+}
+
+const RECIPIENTS: u64 = 70_000;
+
+fn list_recipients(first: u64) -> impl Iterator<Item = DeviceId> {
+    (first..first + 500).map(|user| DeviceId::new(format!("user-{user}"), 1))
+}
+
+/// Queues ten messages for each recipient. Ids and the log's cache take hardly any memory.
+fn open_with_messages(dir: &Path) -> Store {
+    let mut options = options();
+    options.rules.dedup_ids_max = 10_000;
+    options.log.recent_bytes_max = 1 << 20;
+    let store = Store::open_with(dir, options, Durability::Mapped).unwrap();
+    for id in 0..10 {
+        for first in (0..RECIPIENTS).step_by(500) {
+            let messages = list_recipients(first).map(|device| message(id, &device, b""));
+            store.enqueue(&Vec::from_iter(messages)).unwrap();
+        }
+    }
+    store
+}
+
+/// `fill` returns something large, and `free` has to give most of its memory back.
+fn check_memory_comes_back<T, Kept>(fill: impl FnOnce() -> T, free: impl FnOnce(T) -> Kept) {
+    let at_start = resident_kib();
+    let filled = fill();
+    // The program's own blocks lie above those of the store, so that glibc returns none by itself.
+    let _own_blocks = std::hint::black_box(Vec::from_iter((0..100).map(|_| vec![1_u8; 50_000])));
+    let full = resident_kib();
+    let _kept = free(filled);
+    let left = resident_kib();
+    assert!(left < at_start + (full - at_start) / 2, "{at_start}, then {full}, then {left} KiB");
+}
+
+#[test]
+fn memory_comes_back_after_a_drain() {
+    run_alone("memory_comes_back_after_a_drain", || {
+        let dir = tempfile::tempdir().unwrap();
+        let drain = |store: Store| {
+            for first in (0..RECIPIENTS).step_by(500) {
+                let ack = |device| Ack { device, epoch: 0, up_to_seq: u64::MAX, seqs: Vec::new() };
+                store.ack_batch(&Vec::from_iter(list_recipients(first).map(ack))).unwrap();
+            }
+            for _ in 0..6 {
+                store.step_upkeep();
+            }
+            store
+        };
+        check_memory_comes_back(|| open_with_messages(dir.path()), drain);
+    });
+}
+
+#[test]
+fn memory_comes_back_after_a_close() {
+    run_alone("memory_comes_back_after_a_close", || {
+        let dir = tempfile::tempdir().unwrap();
+        check_memory_comes_back(|| open_with_messages(dir.path()), |store| store.close().unwrap());
+    });
+}
+
+#[test]
+fn memory_comes_back_after_a_dropped_snapshot() {
+    run_alone("memory_comes_back_after_a_dropped_snapshot", || {
+        let dir = tempfile::tempdir().unwrap();
+        let _store = open_with_messages(dir.path());
+        check_memory_comes_back(|| Store::open_snapshot(&dir, options()).unwrap(), drop);
+    });
 }

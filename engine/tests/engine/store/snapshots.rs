@@ -8,13 +8,15 @@ use std::{
     thread,
 };
 
+use futures::{FutureExt as _, executor::block_on};
 use switchboard_engine::{
-    Batch, DeviceId, Durability, ExportError, FetchError, Options, Store, StoreError,
+    AsyncStore, Batch, DeviceId, Durability, ExportError, FetchError, Options, Store, StoreError,
     StoreOpenError, ValueError,
     log::{LogOpenError, WriterMode},
 };
 
 use super::{
+    directory::fresh_login_time,
     fetch_bodies, message,
     opening::{list_tree, read_tree},
 };
@@ -223,4 +225,62 @@ fn snapshots_beside_a_synced_writer_that_checkpoints_compacts_and_restarts() {
 #[test]
 fn snapshots_beside_a_mapped_writer_that_checkpoints_compacts_and_restarts() {
     check_snapshots_beside_writer(Durability::Mapped);
+}
+
+fn is_online_in_snapshot(dir: impl AsRef<Path>, user: &str) -> bool {
+    let snapshot = open_snapshot(dir);
+    let directory = snapshot.directory();
+    let is_online = !directory.locate(user).unwrap().is_empty();
+    assert_eq!(directory.devices(user).unwrap()[0].is_connected, is_online);
+    assert_eq!(directory.watch([user]).unwrap().next().unwrap().is_online(), is_online);
+    is_online
+}
+
+#[test]
+fn a_snapshot_shows_who_is_connected_and_no_session_of_an_earlier_run() {
+    for durability in [Durability::Synced, Durability::Mapped] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open_with(&dir, options(), durability).unwrap();
+        let gateway = store.directory().gateway("edge").unwrap();
+        let _bob = gateway.connect(("bob", 1), fresh_login_time()).unwrap();
+        let _tab = gateway.connect_shared("carol", fresh_login_time()).unwrap();
+        gateway.connect(("dave", 1), fresh_login_time()).unwrap().close().unwrap();
+        let read = || ["bob", "carol", "dave"].map(|user| is_online_in_snapshot(&dir, user));
+        assert_eq!(read(), [true, true, false]);
+
+        store.close().unwrap();
+        assert_eq!(read(), [false; 3]);
+        let _reopened = Store::open_with(&dir, options(), durability).unwrap();
+        assert_eq!(read(), [false; 3]);
+    }
+}
+
+#[test]
+fn a_snapshot_shows_no_session_of_a_login_that_was_given_up() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = AsyncStore::from(Store::open(&dir, options()).unwrap());
+    let gateway = block_on(store.directory().gateway("edge")).unwrap();
+    for user in ["bob", "carol"] {
+        drop(gateway.connect((user, 1), fresh_login_time()).now_or_never());
+    }
+    let carol = block_on(gateway.connect(("carol", 1), fresh_login_time())).unwrap();
+    block_on(store.run(Store::step_upkeep));
+    assert!(!is_online_in_snapshot(&dir, "bob"));
+    assert!(is_online_in_snapshot(&dir, "carol") && carol.end_reason().is_none());
+}
+
+#[test]
+fn each_write_to_a_snapshot_says_that_it_is_read_only() {
+    let dir = tempfile::tempdir().unwrap();
+    let _store = Store::open(&dir, options()).unwrap();
+    let snapshot = open_snapshot(&dir);
+    let bob = DeviceId::new("bob", 1);
+    let errors = [
+        snapshot.put("k", "v", None).unwrap_err().to_string(),
+        snapshot.enqueue(&[message(1, &bob, b"")]).unwrap_err().to_string(),
+        snapshot.erase("bob").unwrap_err().to_string(),
+        snapshot.checkpoint().unwrap_err().to_string(),
+        snapshot.directory().erase("bob").unwrap_err().to_string(),
+    ];
+    assert!(errors.iter().all(|error| error.contains("read-only")), "{errors:?}");
 }

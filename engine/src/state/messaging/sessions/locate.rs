@@ -151,6 +151,15 @@ impl ShardSessions<'_> {
         self.users.session_gateways()
     }
 
+    pub(crate) fn list_users_of_bucket(&self, index: usize) -> Vec<Bytes> {
+        let mut names = Vec::new();
+        self.users.read_bucket(index, |bucket| {
+            let Some(bucket) = bucket else { return };
+            bucket.for_each(|name, _| names.push(Bytes::copy_from_slice(name)));
+        });
+        names
+    }
+
     pub(crate) fn find_sessions(
         &self,
         gateways: &BTreeSet<(u32, u64)>,
