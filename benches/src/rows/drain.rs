@@ -1,12 +1,15 @@
 //! C9: devices that reconnect and drain their mailboxes; each ack is fsynced.
 //!
-//! 100,000 recipients have two messages of 256 bytes each. One caller of `Store` in this process
-//! serves 64 recipients at a time, as a gateway does: one `fetch` for each, and one durable
-//! `ack_batch` for all. The peers also sync once per 64 recipients. Redis (`appendfsync always`)
-//! has a stream per recipient and gets pipelines of `XRANGE` and `XDEL` over TCP. `redb` and
+//! 100,000 recipients have two messages of 256 bytes each, and are connected to the async `Directory`
+//! of a `Store` in this process. One thread serves 64 recipients at a time, as a gateway does: `next`
+//! and a durable `ack` for each message. The peers sync once per 64 recipients. Redis (`appendfsync
+//! always`) has a stream per recipient and gets pipelines of `XRANGE` and `XDEL` over TCP. `redb` and
 //! `fjall` read a range per recipient and remove the messages in one durable transaction. Latency
 //! is the time for 64 recipients.
+//!
+//! One more figure uses the calls of `Store`: a `fetch` for each recipient, and one `ack_batch` for 64.
 
+mod directory;
 #[cfg(feature = "peers")]
 mod embedded_queues;
 
@@ -18,6 +21,7 @@ use anyhow::{Result, anyhow, bail, ensure};
 use serde::{Deserialize, Serialize};
 use switchboard_engine::{Ack, CommandStatus, Options, Store};
 
+use self::directory::{connect_all, drain_connections};
 use crate::entry::{ReportEntry, cost, load};
 use crate::measure::Throughput;
 use crate::peers::PeerOutcome;
@@ -40,15 +44,25 @@ const TIMES_PEER: f64 = 3.0;
 pub(super) struct DrainArguments {
     dir: PathBuf,
     recipients: u64,
+    calls: DrainCalls,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+enum DrainCalls {
+    Directory,
+    Store,
 }
 
 pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let recipients = run.scaled(RECIPIENTS);
-    let drain = |recipients: u64| -> Result<Throughput> {
+    let drain = |recipients: u64, calls| -> Result<Throughput> {
         run.print_progress(format_args!("C9: {recipients} recipients"));
-        probe::run("drain", &DrainArguments { dir: run.dir().to_owned(), recipients })
+        probe::run("drain", &DrainArguments { dir: run.dir().to_owned(), recipients, calls })
     };
-    let results = [drain(recipients / 4)?, drain(recipients)?, drain(recipients * 4)?];
+    let by_directory = |recipients| drain(recipients, DrainCalls::Directory);
+    let results =
+        [by_directory(recipients / 4)?, by_directory(recipients)?, by_directory(recipients * 4)?];
+    let by_store = drain(recipients, DrainCalls::Store)?;
     run.print_progress("C9: Redis");
     let redis = PeerOutcome::of_redis("over TCP, synced", measure_redis_drain(run, recipients));
     let throughput = results[1];
@@ -58,7 +72,7 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
         "us per message with 1/4, 1, 4 x {recipients} recipients: {small:.1}, {base:.1}, {large:.1}"
     );
     let compared = |id: &str, peer: &PeerOutcome<Throughput>| {
-        let drained = "messages fetched and removed, synced once for 64 recipients";
+        let drained = "messages fetched and durably removed, 64 recipients at a time";
         load(id, drained, throughput).peer_load(peer).target_times_peer(TIMES_PEER)
     };
     let [redb, fjall] = measure_embedded_queues(run, recipients);
@@ -66,6 +80,7 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
         compared("C9.rate", &redis),
         compared("C9.rate.redb", &PeerOutcome::new("redb", redb)),
         compared("C9.rate.fjall", &PeerOutcome::new("fjall", fjall)),
+        load("C9.rate.store", "the same by `Store::fetch` and `Store::ack_batch`", by_store),
         cost("C9.cpu", "CPU per message", throughput.cpu_us, "us"),
         ReportEntry::growth("C9.growth", growth, costs),
     ])
@@ -92,7 +107,16 @@ pub(super) fn drain_store(arguments: &DrainArguments) -> Result<Throughput> {
     let recipients = arguments.recipients;
     let store = Store::open(scratch.path(), Options::default())?;
     fill_mailboxes(&store, recipients)?;
-    measure_batches(std::process::id(), recipients, |batch| drain_mailboxes(&store, batch))
+    if matches!(arguments.calls, DrainCalls::Store) {
+        return measure_batches(std::process::id(), recipients, |batch| {
+            drain_mailboxes(&store, batch)
+        });
+    }
+    let connections = connect_all(&store.into(), (0..recipients).map(device))?;
+    measure_batches(std::process::id(), recipients, |batch| {
+        let batch = &connections[batch.start as usize..batch.end as usize];
+        drain_connections(batch, MESSAGES_PER_RECIPIENT)
+    })
 }
 
 fn fill_mailboxes(store: &Store, recipients: u64) -> Result<()> {
