@@ -29,6 +29,7 @@ mod draft;
 mod expiry_tree;
 mod holes;
 mod index;
+mod large_scopes;
 mod name_hashes;
 mod name_order;
 mod replies;

@@ -219,7 +219,11 @@ impl ValueKey {
 
     /// The name without its key. It is empty for a remembered reply.
     pub(crate) fn scope(&self) -> &[u8] {
-        &self.0[..self.0.len() - split(&self.0).2.len()]
+        Self::scope_of(&self.0)
+    }
+
+    pub(crate) fn scope_of(name: &[u8]) -> &[u8] {
+        &name[..name.len() - split(name).2.len()]
     }
 
     /// What selects the shard without hash tags: the user, or else the key. See [`KeyRouting`].

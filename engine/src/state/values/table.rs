@@ -18,6 +18,7 @@ use super::{
     expiry_tree::{ExpiryRank, ExpiryTree},
     holes::{Defragmentation, DefragmentationProgress, MemoryHoles},
     index::{FlushMarks, ValueIndex},
+    large_scopes::LargeScopes,
     snapshot::{SnapshotProgress, compare_names},
     watchers::{AbsenceMarks, ValueWatchers},
 };
@@ -39,6 +40,7 @@ pub(crate) struct ValueTable {
     expiries: ExpiryTree,
     /// Flushed values are not counted.
     pub(super) counts: ValueCounts,
+    pub(super) large_scopes: LargeScopes,
     pub(super) flushes: FlushMarks,
     /// How many expired values this table has freed. It is no part of the replicated state.
     pub(crate) expired: u64,
@@ -68,6 +70,7 @@ impl ValueTable {
             free_ids: Vec::new(),
             expiries: ExpiryTree::default(),
             counts: ValueCounts::default(),
+            large_scopes: LargeScopes::default(),
             flushes: FlushMarks::default(),
             expired: 0,
             size: RecordSize::default(),
@@ -145,6 +148,9 @@ impl ValueTable {
                 block.filter(|block| !self.flushes.hide(block)).map(|_| rank.at_ms)
             };
             self.counts.change(block.name(), count(old, old_rank), count(new.as_ref(), new_rank));
+            if old.is_some() != new.is_some() {
+                self.large_scopes.note_change(block.name(), new.is_some());
+            }
         }
         if !old.zip(new.as_ref()).is_some_and(|(old, new)| old.is_same_allocation(new)) {
             self.size.subtract(old.map(RecordBlock::size).unwrap_or_default());
@@ -164,11 +170,12 @@ impl ValueTable {
     }
 
     /// Whether the user of `key` may have `added` more values in its namespace.
-    pub(super) fn has_room_for_user(&self, key: &ValueKey, added: u64) -> bool {
-        // All values of a user are in one bucket, so counting is rarely needed.
+    pub(super) fn has_room_for_user(&mut self, key: &ValueKey, added: u64) -> bool {
+        let count = || self.index.count(&NameRange::with_prefix(key.scope()));
+        // All values of a user are in one bucket, so their number is rarely needed.
         !key.has_user()
             || self.index.hashes.bucket_len(key.bucket()) as u64 + added <= USER_VALUES_MAX
-            || self.index.count(&NameRange::with_prefix(key.scope())) + added <= USER_VALUES_MAX
+            || self.large_scopes.get_or_count(key.scope(), count) + added <= USER_VALUES_MAX
     }
 
     /// Removes the values under a prefix in one step. Returns how many of them had not expired.

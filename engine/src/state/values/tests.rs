@@ -11,6 +11,7 @@ use std::{
 use super::{ScanDirection, ValueSnapshot, ValueState};
 use crate::{
     fs::sim::Random,
+    limits::USER_VALUES_MAX,
     value::{NEVER, NameRange, ValueChange, ValueKey, ValueRecord},
 };
 
@@ -231,4 +232,29 @@ fn a_record_outlives_its_table_and_keeps_its_expiry() {
     assert!(state.index.get(&key).unwrap().is_same_allocation(&read), "a touch moves nothing");
     drop(state);
     assert_eq!(read, record(&key, 1, 5));
+}
+
+#[test]
+#[cfg_attr(miri, ignore = "too many values")]
+fn the_values_of_a_user_with_two_large_namespaces_are_counted_once() {
+    const VALUES: u64 = 40_000;
+    let key = |namespace, number: u64| ValueKey::new(b"acme", namespace, &number.to_be_bytes());
+    let session = |number| key(b"sessions", number).unwrap();
+    let state = ValueState::new(0, 0);
+    let table = &mut *state.table.lock();
+    for number in 0..VALUES {
+        table.insert(record(&session(number), 1, if number < 10 { 5 } else { NEVER }));
+        table.insert(record(&key(b"tokens", number).unwrap(), 1, NEVER));
+    }
+    assert!(table.has_room_for_user(&session(0), USER_VALUES_MAX - VALUES));
+    assert!(!table.has_room_for_user(&session(0), USER_VALUES_MAX - VALUES + 1));
+    table.insert(record(&session(VALUES), 2, NEVER));
+    table.insert(record(&session(20), 2, NEVER));
+    table.remove(session(30).name(), ValueChange::Deleted);
+    table.remove(key(b"tokens", 0).unwrap().name(), ValueChange::Deleted);
+    table.remove_expired(5, usize::MAX);
+    let remembered = table.large_scopes.get_or_count(session(0).scope(), || panic!("a recount"));
+    assert_eq!(remembered, VALUES - 10);
+    table.remove_all(&ValueKey::of_user(b"acme"), 0);
+    assert_eq!(table.large_scopes.get_or_count(session(0).scope(), || 7), 7, "it is forgotten");
 }

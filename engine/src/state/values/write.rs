@@ -126,7 +126,7 @@ impl ValueTable {
     }
 
     fn check_room(
-        &self,
+        &mut self,
         write: &WriteValue,
         old: Option<&ValueRecord>,
         new: &ValueRecord,
@@ -202,7 +202,7 @@ impl ValueTable {
     }
 
     fn check_room_for_batch(
-        &self,
+        &mut self,
         batch: &ValueBatch,
         staged: &StagedValues<'_>,
     ) -> Result<(), ValueOutcome> {

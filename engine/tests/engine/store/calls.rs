@@ -70,6 +70,10 @@ fn a_batch_cannot_give_a_user_too_many_values() {
     assert!(matches!(values.apply(batch.put("more", "", None)), Err(ValueError::UserFull)));
     values.apply(batch.delete(0_u64.to_be_bytes())).expect("the batch also makes room");
     values.in_namespace("other").put("more", "", None).unwrap();
+    values.put("more", "again", None).expect("it adds no value");
+    values.delete("more").unwrap();
+    values.put("last", "", None).expect("the deletion has made room");
+    assert!(matches!(values.put("more", "", None), Err(ValueError::UserFull)));
 }
 
 #[test]
