@@ -185,6 +185,9 @@ commands! {
     /// checked.
     30 ClaimShared(c: ClaimWithToken), shard: &c.claim.device.user, stores: true,
         refusal: |status| Reply::Claimed(ClaimReply::refused(status));
+    /// Like `Revoke`, for a device that its own user has removed. Such revocations are counted apart.
+    31 RevokeRemovedDevice(c: Revoke), shard: &c.device.user,
+        refusal: |status| Reply::Revoked(RevokeReply::refused(status));
 }
 
 impl Command {

@@ -23,6 +23,7 @@
 //! | 8 | `SetIntent`; a trim goes by names, in pieces that the leader chooses |
 //! | 9 | messages for one device, lasting revocations, `RequireFormat` |
 //! | 10 | `Marked`, `CancelClaim`, `ClaimShared` |
+//! | | revocations without a limit, flags of revoked sessions, `RevokeRemovedDevice` |
 
 /// The oldest format that this build reads.
 pub const FORMAT_OLDEST: u32 = 1;
@@ -92,6 +93,8 @@ pub(crate) const FORMAT_LASTING_REVOCATIONS: u32 = 9;
 pub const FORMAT_CALL_MARKS: u32 = 10;
 /// The first format with shared connections.
 pub(crate) const FORMAT_TABS: u32 = 10;
+/// The first format without [`REVOCATIONS_MAX`](crate::limits::REVOCATIONS_MAX).
+pub(crate) const FORMAT_UNLIMITED_REVOCATIONS: u32 = 10;
 /// The first format in which body files are compressed.
 pub(crate) const FORMAT_COMPRESSED_BODIES: u32 = 3;
 /// The first format with `AddApiKey` and `RemoveApiKey`.
@@ -137,6 +140,7 @@ pub enum FormatFeature {
     Intent,
     CallMarks,
     Tabs,
+    UnlimitedRevocations,
 }
 
 impl FormatFeature {
@@ -168,6 +172,7 @@ impl FormatFeature {
             Self::Intent => FORMAT_INTENT,
             Self::CallMarks => FORMAT_CALL_MARKS,
             Self::Tabs => FORMAT_TABS,
+            Self::UnlimitedRevocations => FORMAT_UNLIMITED_REVOCATIONS,
         }
     }
 

@@ -111,9 +111,12 @@ pub const TOKEN_LIFE_MAX_MS: u64 = 30 * DAY_MS;
 /// additional hour allows for clock skew. All replicas must do that at the same log time, so
 /// changing this value requires a new format.
 pub const REVOCATION_LIFE_MS: u64 = TOKEN_LIFE_MAX_MS + 60 * 60 * 1000;
-/// Maximum number of revocations in the table of a shard. A further revocation is refused. Changing
-/// this number requires a new format.
+/// Maximum number of revocations in the table of a shard, before format 10. A further revocation is
+/// refused. Later formats have no limit.
 pub const REVOCATIONS_MAX: usize = 100_000;
+/// From format 10 on, each entry removes at most this many expired revocations from the table.
+/// Changing this number requires a new format.
+pub(crate) const EXPIRED_REVOCATIONS_PER_ENTRY: usize = 256;
 
 /// For how long a group remembers that a call has taken effect. Callers are promised ten minutes, and
 /// log time can run a little fast. Changing this value requires a new format.

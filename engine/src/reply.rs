@@ -47,7 +47,7 @@ pub enum Reply {
     Released(ReleaseReply),
     /// The reply to `Unregister`.
     Unregistered(UnregisterReply),
-    /// The reply to `Revoke`.
+    /// The reply to `Revoke` or `RevokeRemovedDevice`.
     Revoked(RevokeReply),
     /// The reply to `Erase`.
     Erased(EraseReply),
@@ -203,10 +203,10 @@ pub struct UnregisterReply {
     pub messages: u64,
 }
 
-/// The reply to `Revoke`.
+/// The reply to `Revoke` or `RevokeRemovedDevice`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RevokeReply {
-    /// `Ok`, or `Overloaded` if the shard already has
+    /// `Ok`. Before format 10, `Overloaded` if the shard already has
     /// [`REVOCATIONS_MAX`](crate::limits::REVOCATIONS_MAX) revocations.
     pub status: CommandStatus,
     /// Tokens that were issued at this time (Unix milliseconds) or earlier are revoked.
@@ -224,8 +224,8 @@ impl RevokeReply {
 /// The reply to `Erase`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EraseReply {
-    /// `Ok`, even if the user had no data. `Overloaded` if the shard already has as many
-    /// revocations as `limits::REVOCATIONS_MAX` allows.
+    /// `Ok`, even if the user had no data. Before format 10, `Overloaded` if the shard already has
+    /// as many revocations as `limits::REVOCATIONS_MAX` allows.
     pub status: CommandStatus,
     /// Number of devices that were removed.
     pub devices: u32,

@@ -256,8 +256,8 @@ impl Shard {
         self.state().expired_messages()
     }
 
-    /// A lower bound on the log time at which the next message or value expires. Once that time has
-    /// passed, the leader proposes `Tick` commands to remove it.
+    /// A lower bound on the log time at which the next message, value or revocation expires. Once that
+    /// time has passed, the leader proposes `Tick` commands to remove it.
     #[must_use]
     pub fn next_due_ms(&self) -> Option<u64> {
         self.state().next_expiry_ms()

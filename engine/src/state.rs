@@ -51,7 +51,7 @@ pub use messaging::device_keys::{LoginStatus, PublishedKeyStatus};
 pub use messaging::logins::RevokedSessions;
 pub(crate) use messaging::mailboxes::MailboxPage;
 pub use messaging::mailboxes::MailboxStat;
-pub(crate) use messaging::revocations::{Revocations, decode_revocations, encode_revocations};
+pub(crate) use messaging::revocations::{RevocationList, Revocations};
 pub use messaging::sessions::{CompactUserPresence, UserPresence};
 pub use messaging::user_map::DeviceSessions;
 pub(crate) use messaging::user_map::{BulkLoader, SessionIndex};
@@ -95,9 +95,12 @@ use self::{
     },
     values::ValueState,
 };
-use crate::{GroupId, KeyRouting, LogId, Position, ValueKey, command::Rules, planted};
+use crate::{
+    GroupId, KeyRouting, LogId, Position, ValueKey, command::Rules,
+    limits::EXPIRED_REVOCATIONS_PER_ENTRY, planted,
+};
 
-/// The bytes on disk that are assumed for a user, and for a message beyond its body.
+/// The bytes on disk that are assumed for a user, for a revocation, and for a message beyond its body.
 const STORED_RECORD_BYTES: u64 = 64;
 
 /// The values in this namespace say which cluster owns the storage of files. A restored copy must
@@ -180,8 +183,7 @@ pub(crate) struct ReplicatedState {
     pub(crate) values: Arc<ValueState>,
     /// Only `apply` and new snapshots take this lock, so look-ups never wait for it.
     dedup: Mutex<Dedup>,
-    /// Shared with snapshots, and copied on write while a snapshot exists.
-    revocations: RwLock<Arc<Revocations>>,
+    revocations: RwLock<Revocations>,
     /// Only `apply` holds this lock together with that of a user's bucket, so it may take them in
     /// either order.
     access: RwLock<AccessTable>,
@@ -282,7 +284,12 @@ impl ReplicatedState {
     }
 
     pub(crate) fn revocation_count_of(&self, user: &Bytes) -> usize {
-        self.revocations.read().count_of(user)
+        self.revocations.read().of_user(user).count()
+    }
+
+    /// Whether the time in the table is over for more revocations than one entry removes.
+    pub(crate) fn has_revocation_backlog(&self, now_ms: u64) -> bool {
+        self.revocations.read().has_more_expired(EXPIRED_REVOCATIONS_PER_ENTRY, now_ms)
     }
 
     pub(crate) fn meta(&self) -> Arc<MetaState> {
@@ -307,16 +314,20 @@ impl ReplicatedState {
     /// An estimate of what the state takes in a checkpoint and in body files.
     pub(crate) fn stored_bytes(&self) -> u64 {
         let totals = self.users.totals();
-        let records = (totals.users + totals.mailboxes.messages) * STORED_RECORD_BYTES;
+        let revocations = self.revocation_count() as u64;
+        let records =
+            (totals.users + totals.mailboxes.messages + revocations) * STORED_RECORD_BYTES;
         records + totals.mailboxes.bytes + self.values.table.lock().size.stored
     }
 
-    /// No message or value expires before the returned time; `None` if nothing expires.
+    /// No message, value or revocation expires before the returned time; `None` if nothing expires.
     pub(crate) fn next_expiry_ms(&self) -> Option<u64> {
         let values = self.values.table.lock();
         let value_ms = if values.is_flushing() { Some(0) } else { values.next_expiry_ms() };
         drop(values);
-        self.users.next_expiries_ms().chain(value_ms).min().filter(|at_ms| *at_ms != u64::MAX)
+        let revocation_ms = self.revocations.read().next_expiry_ms();
+        let expiries_ms = self.users.next_expiries_ms().chain(value_ms).chain(revocation_ms);
+        expiries_ms.min().filter(|at_ms| *at_ms != u64::MAX)
     }
 
     pub(crate) fn expired_messages(&self) -> u64 {
@@ -341,7 +352,7 @@ impl ReplicatedState {
         meta: MetaState,
     ) {
         *self.dedup.get_mut() = dedup;
-        *self.revocations.get_mut() = Arc::new(revocations);
+        *self.revocations.get_mut() = revocations;
         *self.access.get_mut() = access;
         *self.marks.get_mut() = CallMarks::new(marks);
         *self.meta.get_mut() = Arc::new(meta);

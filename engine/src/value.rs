@@ -16,6 +16,7 @@ use bytes::Bytes;
 pub(crate) use block::{
     BlockCell, BlockRef, EpochGuard, NAME_BYTES_MAX, RecordBlock, SIZE_CLASSES,
 };
+pub(crate) use field_tree::FieldTree;
 pub use fields::Fields;
 pub use key::{KeyRouting, ValueKey, ValueLimitError};
 pub(crate) use key::{NameRange, bucket_of_name};

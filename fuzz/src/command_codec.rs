@@ -140,6 +140,7 @@ fn build_shard_entry() -> Vec<u8> {
     let login = Command::ClaimWithToken(with_token);
     push(login.clone());
     push(Command::Revoke(Revoke { device: device.clone() }));
+    push(Command::RevokeRemovedDevice(Revoke { device: device.clone() }));
     let erase = Command::Erase(Erase { user: device.user.clone() });
     let mark_id = MarkId::of_call(&[7; 16], &erase, 0);
     push(erase.clone());

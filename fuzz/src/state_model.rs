@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use switchboard_engine::{
-    Claim, ClaimWithToken, Command, DeviceId, Enqueue, EntryPayload, Erase, Init, LogId,
-    MessageKind, Position, Purge, RaiseFormat, Release, Revoke, Rules, Sweep, Unregister,
+    Claim, ClaimWithToken, Command, DeviceId, Enqueue, EntryPayload, Erase, FORMAT_NEWEST, Init,
+    LogId, MessageKind, Position, Purge, RaiseFormat, Release, Revoke, Rules, Sweep, Unregister,
 };
 
 use crate::{
@@ -199,7 +199,8 @@ fn choose_command(model: &ShardModel, kind: u8, input: &mut FuzzInput<'_>) -> Co
         }
         21 if choice < 128 => {
             let number = if choice.is_multiple_of(2) { 0 } else { device.device };
-            Command::Revoke(Revoke { device: DeviceId { device: number, ..device } })
+            let revoke = if choice < 96 { Command::Revoke } else { Command::RevokeRemovedDevice };
+            revoke(Revoke { device: DeviceId { device: number, ..device } })
         }
         21 => Command::Purge(Purge { device, reason: Bytes::from_static(b"fuzz") }),
         22 => Command::Sweep(Sweep {
@@ -209,6 +210,7 @@ fn choose_command(model: &ShardModel, kind: u8, input: &mut FuzzInput<'_>) -> Co
             sessions_max: 10_000,
         }),
         23 if choice < 32 => Command::RaiseFormat(RaiseFormat { to: 1 + u32::from(choice % 3) }),
+        23 if choice < 48 => Command::RaiseFormat(RaiseFormat { to: FORMAT_NEWEST }),
         23 => Command::SetRules(small_rules(choice % 2 == 1, choice % 4 > 1)),
         _ => {
             let generation = model.generation + u8::from(choice % 4 == 3 && model.generation < 100);

@@ -35,7 +35,7 @@ impl Command {
             Self::CancelClaim(c) => check_device(&c.device),
             Self::Release(c) => check_device(&c.device),
             Self::Unregister(c) => check_device(&c.device),
-            Self::Revoke(c) => check_user(&c.device.user),
+            Self::Revoke(c) | Self::RevokeRemovedDevice(c) => check_user(&c.device.user),
             Self::Erase(c) => check_user(&c.user),
             Self::PublishKeys(c) => check_keys(c),
             Self::ClaimKey(c) => {
@@ -121,7 +121,7 @@ impl Command {
             Self::CancelClaim(c) => device_len(&c.device) + 4 + 8 + 8,
             Self::Release(c) => device_len(&c.device) + 8,
             Self::Unregister(c) => device_len(&c.device),
-            Self::Revoke(c) => device_len(&c.device),
+            Self::Revoke(c) | Self::RevokeRemovedDevice(c) => device_len(&c.device),
             Self::Erase(c) => 1 + c.user.len(),
             Self::Sweep(_) => 4 + 8 + 4 + 4,
             Self::PublishKeys(c) => {

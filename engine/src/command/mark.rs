@@ -107,6 +107,7 @@ impl MarkedCommand {
             | Command::Unregister(_)
             | Command::ForgetPushToken(_)
             | Command::Revoke(_)
+            | Command::RevokeRemovedDevice(_)
             | Command::Erase(_)
             | Command::PublishKeys(_)
             | Command::SetDeviceList(_)

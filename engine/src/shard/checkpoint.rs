@@ -23,7 +23,7 @@ use crate::{
         body_files::BodyFileSizes,
         checkpoint::{write_dedup_index, write_user_count},
         id_files::IdFile,
-        state_sections::{ACCESS, MARKS, write_header, write_meta, write_revocations},
+        state_sections::{ACCESS, MARKS, REVOCATIONS, write_header, write_meta},
     },
 };
 
@@ -136,7 +136,7 @@ impl Shard {
             let users = writer.write_users(sections)?;
             let id_files = self.id_files.write(&snapshot.dedup, is_imported)?;
             write_dedup_index(sections, &snapshot.dedup, &id_files)?;
-            write_revocations(sections, &snapshot.revocations)?;
+            snapshot.revocations.encode(|part| sections.write(REVOCATIONS, part))?;
             snapshot.access.encode(|part| sections.write(ACCESS, part))?;
             snapshot.marks.encode(|part| sections.write(MARKS, part))?;
             write_meta(sections, &snapshot.meta)?;

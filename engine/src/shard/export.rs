@@ -9,7 +9,7 @@
 //!            the order of the messages: length u32, record
 //!   kind 10  values; the bytes of a large one follow its record     any number
 //!   kind 3   dedup table, with all message ids                      any number
-//!   kind 8   revocations                                            at most once
+//!   kind 8   revocations                                            any number
 //!   kind 9   access table                                           any number
 //!   kind 4   meta state                                             at most once
 //! ```
@@ -27,7 +27,7 @@ use crate::{
     storage::{
         sections::{FileKind, SectionWriter},
         state_sections::{
-            ACCESS, MARKS, USERS, write_dedup, write_header, write_meta, write_revocations,
+            ACCESS, MARKS, REVOCATIONS, USERS, write_dedup, write_header, write_meta,
         },
         value_sections::write_values,
     },
@@ -136,7 +136,7 @@ impl Shard {
             },
         )?;
         write_dedup(&mut sections, &snapshot.dedup)?;
-        write_revocations(&mut sections, &snapshot.revocations)?;
+        snapshot.revocations.encode(|part| sections.write(REVOCATIONS, part))?;
         snapshot.access.encode(|part| sections.write(ACCESS, part))?;
         snapshot.marks.encode(|part| sections.write(MARKS, part))?;
         write_meta(&mut sections, &snapshot.meta)?;

@@ -33,6 +33,21 @@ impl Shard {
         self.state().revocation_count_of(user)
     }
 
+    /// How many of these revocations users have caused by removing their own devices. Before format 10,
+    /// every revocation counts.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn removal_count(&self) -> usize {
+        self.state().logins().removal_count()
+    }
+
+    /// Like [`Self::removal_count`], for one user.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn removal_count_of(&self, user: &[u8]) -> usize {
+        self.state().logins().removal_count_of(user)
+    }
+
     /// The sessions and devices of a user. Includes the sessions of ended gateway incarnations.
     #[must_use]
     pub fn locate(&self, user: &[u8]) -> UserPresence {

@@ -238,10 +238,13 @@ impl Shard {
         (progress != DefragmentationProgress::Finished).then(|| cursor.saturating_add(1))
     }
 
-    /// Whether more values have expired by `now_ms`, or were flushed, than one entry frees.
+    /// Whether more values or revocations have expired by `now_ms`, or were flushed, than one entry frees.
     #[must_use]
     pub fn has_expiry_backlog(&self, now_ms: u64) -> bool {
         let state = self.state.load();
+        if state.has_revocation_backlog(now_ms) {
+            return true;
+        }
         let table = state.values.table.lock();
         table.is_flushing() || table.has_more_expired(EXPIRED_VALUES_PER_ENTRY, now_ms)
     }

@@ -13,7 +13,7 @@ use thiserror::Error;
 
 use super::{
     ApplyContext, ClusterInfo, CommandHashes, MetaState, ReplicatedState,
-    messaging::{dedup::MessageIdHash, mailboxes::EnqueueChecks},
+    messaging::{dedup::MessageIdHash, mailboxes::EnqueueChecks, revocations::RevocationCause},
 };
 use crate::{
     DecodeError, EntryPayload, FORMAT_LISTED_DEVICES, KeyRouting, LogId, META_GROUP, Position,
@@ -21,6 +21,7 @@ use crate::{
         Command, DecodedCommand, EntryReader, Init, InitCluster, RecordRef, Rules, ValueOperation,
     },
     dates::{CorrectDate, subtract_offset},
+    format::FORMAT_UNLIMITED_REVOCATIONS,
     limits::{
         EXPIRED_VALUES_PER_ENTRY, EXPIRED_VALUES_PER_PACED_COMMAND, GENERATION_MAX,
         PREFETCH_COMMANDS, SHARDS_MAX,
@@ -95,7 +96,7 @@ impl ReplicatedState {
         Ok(replies)
     }
 
-    /// Advances log time and returns it. Frees everything that has expired, except values.
+    /// Advances log time and returns it. Frees what has expired, except values.
     fn begin_entry(&self, stamp_ms: u64) -> u64 {
         let (previous_ms, now_ms, rules, format) = {
             let mut header = self.header.write();
@@ -338,7 +339,12 @@ impl ReplicatedState {
             Command::Release(c) => Reply::Released(self.sessions().release(context, c)),
             Command::Unregister(c) => Reply::Unregistered(self.sessions().unregister(context, c)),
             Command::ForgetPushToken(c) => Reply::Done(self.sessions().forget_push_token(c)),
-            Command::Revoke(c) => Reply::Revoked(self.logins().revoke(context, c)),
+            Command::Revoke(c) => {
+                Reply::Revoked(self.logins().revoke(context, c, RevocationCause::Operator))
+            }
+            Command::RevokeRemovedDevice(c) => {
+                Reply::Revoked(self.logins().revoke(context, c, RevocationCause::Removal))
+            }
             Command::Erase(c) => Reply::Erased(self.logins().erase(context, c, &self.values)),
             Command::Sweep(c) => Reply::Swept(self.sessions().sweep(context, c)),
             Command::Ack(c) => Reply::Acked(self.mailboxes().ack(context, c)),
@@ -480,6 +486,9 @@ impl ReplicatedState {
         let Ok(format) = u8::try_from(to) else { return CommandStatus::Invalid };
         if format < context.format {
             return CommandStatus::Invalid;
+        }
+        if !context.has_format(FORMAT_UNLIMITED_REVOCATIONS) && to >= FORMAT_UNLIMITED_REVOCATIONS {
+            self.logins().mark_earlier_revoked_sessions();
         }
         self.header.write().format = format;
         if !context.has_format(FORMAT_LISTED_DEVICES) && to >= FORMAT_LISTED_DEVICES {

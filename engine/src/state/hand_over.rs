@@ -4,7 +4,7 @@
 //! the range, so no user ever has two owners. Message ids and remembered replies name no user, and
 //! stay in both groups until they expire.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::atomic::Ordering;
 
 use super::{
     ReplicatedState,
@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     CommandStatus, FORMAT_DATES, GroupId, HandOverCommand, KeyRouting, ShardRange, ValueKey,
-    format::FORMAT_SMALL_TRIMS,
+    format::{FORMAT_SMALL_TRIMS, FORMAT_UNLIMITED_REVOCATIONS},
     limits::{SHARDS_MAX, TRIM_RECORDS_MAX, USER_BUCKETS, VALUE_BUCKETS},
 };
 
@@ -160,13 +160,19 @@ impl ReplicatedState {
             }
             self.access.write().trim_bucket(bucket, own);
         }
+        if self.format() >= FORMAT_UNLIMITED_REVOCATIONS
+            && !self.revocations.write().trim(own, records_max)
+        {
+            return Some(USER_BUCKETS as u16);
+        }
         if has_small_trims
             && !self.values.table.lock().trim_next(records_max, own, routing, position)
         {
             return Some(USER_BUCKETS as u16);
         }
         self.access.write().trim_reports(own);
-        Arc::make_mut(&mut self.revocations.write()).trim(own);
+        // Earlier formats remove their revocations in the last step.
+        self.revocations.write().trim(own, usize::MAX);
         None
     }
 }

@@ -15,6 +15,7 @@
 //! | `device_rules` | which devices a user has, and which of them get a message |
 //! | `tabs` | shared connections: temporary devices that stand for the primary one |
 //! | `history` | what a device has acknowledged or lost |
+//! | `position_list` | a long list that snapshots share, for revocations and the senders of a mailbox |
 //! | `users` | the data of one user: devices, sessions and queued messages |
 //! | `user_map` | all users of a shard; session look-ups without a lock |
 
@@ -25,6 +26,7 @@ mod device_rules;
 pub(super) mod history;
 pub(super) mod logins;
 pub(super) mod mailboxes;
+mod position_list;
 pub(super) mod revocations;
 pub(super) mod sessions;
 mod tabs;

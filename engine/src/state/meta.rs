@@ -180,6 +180,7 @@ impl MetaState {
             | Command::Unregister(_)
             | Command::ForgetPushToken(_)
             | Command::Revoke(_)
+            | Command::RevokeRemovedDevice(_)
             | Command::Erase(_)
             | Command::PublishKeys(_)
             | Command::ClaimKey(_)

@@ -145,7 +145,10 @@ impl ReplicatedState {
         let revoked_sessions =
             |device| self.logins().sessions_claimed_before(&device, mark.position);
         match (command, &mut reply) {
-            (Command::Revoke(revoke), Reply::Revoked(reply)) => {
+            (
+                Command::Revoke(revoke) | Command::RevokeRemovedDevice(revoke),
+                Reply::Revoked(reply),
+            ) => {
                 reply.revoked_at_ms = first;
                 reply.sessions =
                     revoked_sessions(self.sessions().find_login_device(&revoke.device));

@@ -20,11 +20,11 @@
 use std::{convert::Infallible, sync::Arc};
 
 use bytes::{BufMut, BytesMut};
-use xxhash_rust::xxh3::xxh3_128;
+use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::{
-    AccessTable, GroupHeader, MarkBuckets, MetaState, ReplicatedState, Revocations, ValueSnapshot,
-    encode_revocations,
+    AccessTable, GroupHeader, MarkBuckets, MetaState, ReplicatedState, RevocationList,
+    ValueSnapshot,
     messaging::{
         dedup::{DedupWindow, encode_dedup},
         user_map::SnapshotCopies,
@@ -40,7 +40,7 @@ use crate::limits::USER_BUCKETS;
 pub(crate) struct StateSnapshot {
     pub(crate) header: GroupHeader,
     pub(crate) dedup: DedupWindow,
-    pub(crate) revocations: Arc<Revocations>,
+    pub(crate) revocations: RevocationList,
     pub(crate) access: AccessTable,
     pub(crate) marks: MarkBuckets,
     pub(crate) values: ValueSnapshot,
@@ -60,7 +60,7 @@ impl StateSnapshot {
         Self {
             header: state.header(),
             dedup,
-            revocations: Arc::clone(&state.revocations.read()),
+            revocations: state.revocations.read().snapshot(),
             access: state.access.read().clone(),
             marks,
             values: ValueSnapshot::begin(&state.values),
@@ -133,9 +133,14 @@ impl StateSnapshot {
         buffer.put_u128_le(sum);
         self.header.encode_content(&mut buffer);
         encode_dedup(&mut buffer, &self.dedup);
+        let mut hasher = Xxh3::new();
+        hasher.update(&buffer.split());
         // Adds no bytes if there are no revocations. So builds that do not know revocations compute
         // the same hash.
-        encode_revocations(&mut buffer, &self.revocations);
+        let Ok(()) = self.revocations.encode::<Infallible>(|part| {
+            hasher.update(part);
+            Ok(())
+        });
         encode_meta(&mut buffer, &self.meta);
         let mut add_part = |part: &[u8]| {
             buffer.put_u128_le(xxh3_128(part));
@@ -143,7 +148,8 @@ impl StateSnapshot {
         };
         let Ok(()) = self.access.encode(&mut add_part);
         let Ok(()) = self.marks.encode(&mut add_part);
-        xxh3_128(&buffer)
+        hasher.update(&buffer);
+        hasher.digest128()
     }
 }
 

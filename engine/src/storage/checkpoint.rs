@@ -7,7 +7,7 @@
 //!   kind 2   users, with the locations of their messages                 any number
 //!   kind 10  values, with the locations of large ones                    any number
 //!   kind 6   dedup index, with the numbers of the id files               once
-//!   kind 8   revocations                                                 at most once
+//!   kind 8   revocations                                                 any number
 //!   kind 9   access table                                                any number
 //!   kind 4   meta state (meta group only)                                at most once
 //! ```

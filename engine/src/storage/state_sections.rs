@@ -5,7 +5,7 @@
 //! kind 2   users
 //! kind 3   dedup table (exports only: a checkpoint has an index of id files)
 //! kind 4   meta state (meta group only)
-//! kind 8   revocations, if there are any
+//! kind 8   parts of the revocations, if there are any
 //! kind 9   parts of the access table, unless it is empty
 //! kind 11  parts of the marks of calls, if there are any
 //! ```
@@ -21,8 +21,7 @@ use crate::{
     codec::ByteReader,
     state::{
         AccessTable, Dedup, DedupWindow, GroupHeader, MarkBuckets, MetaState, ReplicatedState,
-        Revocations, decode_dedup, decode_meta, decode_revocations, encode_dedup, encode_meta,
-        encode_revocations,
+        Revocations, decode_dedup, decode_meta, encode_dedup, encode_meta,
     },
 };
 
@@ -82,20 +81,6 @@ pub(crate) fn write_dedup(sections: &mut SectionWriter<'_>, dedup: &DedupWindow)
     sections.write_split(DEDUP, &bytes)
 }
 
-/// Writes the revocations. If there are none, no section is written, so that the file stays
-/// compatible with format 1.
-pub(crate) fn write_revocations(
-    sections: &mut SectionWriter<'_>,
-    revocations: &Revocations,
-) -> io::Result<()> {
-    if revocations.is_empty() {
-        return Ok(());
-    }
-    let mut bytes = BytesMut::new();
-    encode_revocations(&mut bytes, revocations);
-    sections.write(REVOCATIONS, &bytes)
-}
-
 /// Writes the meta state, unless it is empty. Only the meta group has a meta state.
 pub(crate) fn write_meta(sections: &mut SectionWriter<'_>, meta: &MetaState) -> io::Result<()> {
     if *meta == MetaState::default() {
@@ -111,7 +96,7 @@ pub(crate) fn write_meta(sections: &mut SectionWriter<'_>, meta: &MetaState) -> 
 pub(crate) struct StateLoader {
     state: Option<ReplicatedState>,
     encoded_dedup: BytesMut,
-    revocations: Option<Revocations>,
+    revocations: Revocations,
     access: AccessTable,
     marks: MarkBuckets,
     meta: Option<MetaState>,
@@ -132,10 +117,9 @@ impl StateLoader {
             META if self.meta.is_none() => {
                 self.meta = Some(decode_meta(payload).map_err(invalid)?);
             }
-            REVOCATIONS if self.revocations.is_none() => {
+            REVOCATIONS => {
                 let last_position = self.state(at)?.header().last_position();
-                let decoded = decode_revocations(payload, last_position).map_err(invalid)?;
-                self.revocations = Some(decoded);
+                self.revocations.decode(payload, last_position).map_err(invalid)?;
             }
             ACCESS => {
                 let last_position = self.state(at)?.header().last_position();
@@ -182,9 +166,8 @@ impl StateLoader {
         if dedup.ids.last_seq() > header.last_position() {
             return Err(inconsistent("a message id is newer than the last applied entry"));
         }
-        let revocations = self.revocations.unwrap_or_default();
         let meta = self.meta.unwrap_or_default();
-        state.restore_tables(Dedup::new(dedup), revocations, self.access, self.marks, meta);
+        state.restore_tables(Dedup::new(dedup), self.revocations, self.access, self.marks, meta);
         Ok(state)
     }
 }

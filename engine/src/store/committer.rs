@@ -32,6 +32,7 @@ use super::{
     CommitMode, GROUP, StoreError,
     checkpointer::StoreCheckpointer,
     error::has_left_log_unchanged,
+    formats::find_raise_for_revocations,
     memory::{CONNECTION_BYTES, MemoryWatch, estimate_state_bytes},
     process::OwnerProcess,
     session_listeners::SessionListeners,
@@ -320,6 +321,11 @@ impl Committer {
             for call in refused {
                 call.finish(Some(error.clone().into()), &mut own_result);
             }
+        }
+        let commands = calls.iter().flat_map(|call| call.commands.as_slice());
+        if let Some(raise) = find_raise_for_revocations(&self.shard, commands) {
+            let (caller, _) = async_channel::bounded(1);
+            calls.push_front(QueuedCall { caller: Some(caller), ..QueuedCall::new(vec![raise]) });
         }
         while !calls.is_empty() {
             let mut counts = Vec::new();

@@ -329,7 +329,7 @@ impl DirectoryBackend for EmbeddedDirectory {
                     self.release_all(revoked.sessions).await?;
                     Ok(revoked.revoked_at_ms)
                 }
-                reply => Err(explain_refused_revocation(&reply)),
+                reply => Err(refused_error(&reply).into()),
             }
         })
     }
@@ -366,7 +366,7 @@ impl DirectoryBackend for EmbeddedDirectory {
                 Reply::Erased(erased) if erased.status == CommandStatus::Ok => {
                     self.release_all(erased.sessions).await
                 }
-                reply => Err(explain_refused_revocation(&reply)),
+                reply => Err(refused_error(&reply).into()),
             }
         })
     }
@@ -442,14 +442,4 @@ fn describe_devices(
         statuses.push(DeviceStatus::new(device, is_connected, last_seen_ms, messages));
     }
     statuses
-}
-
-fn explain_refused_revocation(reply: &Reply) -> DirectoryError {
-    match refused_error(reply) {
-        StoreError::Refused { status: CommandStatus::Overloaded } => {
-            let message = "it has as many revocations as it can remember".to_owned();
-            DirectoryError::Unavailable { message }
-        }
-        error => error.into(),
-    }
 }

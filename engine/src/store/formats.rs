@@ -2,8 +2,12 @@
 //! release can open the store.
 
 use crate::{
-    Command, Enqueue, FORMAT_ACCESS, RaiseFormat, RequireFormat,
-    format::{FORMAT_LASTING_REVOCATIONS, FORMAT_MESSAGES_FOR_ONE_DEVICE, FORMAT_TABS},
+    Command, Enqueue, FORMAT_ACCESS, RaiseFormat, RequireFormat, Shard,
+    format::{
+        FORMAT_LASTING_REVOCATIONS, FORMAT_MESSAGES_FOR_ONE_DEVICE, FORMAT_TABS,
+        FORMAT_UNLIMITED_REVOCATIONS,
+    },
+    limits::REVOCATIONS_MAX,
 };
 
 /// Release 0.7.0 can open a store of this format.
@@ -20,6 +24,19 @@ pub(super) fn find_format_raise(active: u32, commands: &[Command]) -> Option<Com
     } else {
         Some(Command::RequireFormat(RequireFormat::new(needed)))
     }
+}
+
+/// The command that has to precede these commands, if they could exceed [`REVOCATIONS_MAX`]. The caller
+/// must commit them before any others.
+pub(super) fn find_raise_for_revocations<'a>(
+    shard: &Shard,
+    commands: impl Iterator<Item = &'a Command>,
+) -> Option<Command> {
+    let added = commands.filter(|it| matches!(it, Command::Revoke(_) | Command::Erase(_))).count();
+    let is_due = added > 0
+        && shard.format() < FORMAT_UNLIMITED_REVOCATIONS
+        && shard.revocation_count() + added > REVOCATIONS_MAX;
+    is_due.then(|| Command::RequireFormat(RequireFormat::new(FORMAT_UNLIMITED_REVOCATIONS)))
 }
 
 fn needed_format(command: &Command) -> u32 {

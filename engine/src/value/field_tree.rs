@@ -10,11 +10,11 @@ use bytes::BytesMut;
 use super::fields::{Field, encoded_len, first_name, put_field, read_page};
 
 /// A name with its new value. `None` removes the field.
-pub(super) type FieldChange<'a> = (&'a [u8], Option<&'a [u8]>);
+pub(crate) type FieldChange<'a> = (&'a [u8], Option<&'a [u8]>);
 
 /// A clone shares all nodes. The shape of the tree may differ between replicas.
 #[derive(Clone, Default)]
-pub(super) struct FieldTree(Option<TreeNode>);
+pub(crate) struct FieldTree(Option<TreeNode>);
 
 /// No node is empty, and all leaves have the same depth.
 #[derive(Clone)]
@@ -30,11 +30,11 @@ enum NodeContent {
 }
 
 impl FieldTree {
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.as_ref().map_or(0, |root| root.count)
     }
 
-    pub(super) fn get(&self, name: &[u8]) -> Option<&[u8]> {
+    pub(crate) fn get(&self, name: &[u8]) -> Option<&[u8]> {
         let (leaf, _) = self.find_leaf_by_name(name)?;
         let (found, value) = read_page(leaf).find(|field| field.0 >= name)?;
         (found == name).then_some(value)
@@ -47,7 +47,7 @@ impl FieldTree {
     }
 
     /// The fields from `rank` on.
-    pub(super) fn iter_from(&self, mut rank: usize) -> impl Iterator<Item = Field<'_>> {
+    pub(crate) fn iter_from(&self, mut rank: usize) -> impl Iterator<Item = Field<'_>> {
         let leaves = iter::from_fn(move || {
             let (leaf, skipped, count) = self.find_leaf_by_rank(rank)?;
             rank += count - skipped;
@@ -57,7 +57,7 @@ impl FieldTree {
     }
 
     /// `changes` have different names in rising order. Only the nodes on their paths are copied.
-    pub(super) fn change(&self, changes: &[FieldChange<'_>]) -> Self {
+    pub(crate) fn change(&self, changes: &[FieldChange<'_>]) -> Self {
         let mut nodes = Vec::new();
         match &self.0 {
             Some(root) => root.change(changes, &mut nodes),
@@ -228,7 +228,7 @@ fn push_branches(children: Vec<TreeNode>, out: &mut Vec<TreeNode>) {
 #[cfg(test)]
 mod tests;
 
-/// Maximum length of a leaf in the trees of a sorted set, unless it has only one member.
+/// Maximum length of a leaf, unless it has only one field.
 const TREE_LEAF_BYTES: usize = 1_024;
-/// Maximum number of children of a branch in the trees of a sorted set.
+/// Maximum number of children of a branch.
 const TREE_CHILDREN_MAX: usize = 16;

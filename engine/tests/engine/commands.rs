@@ -66,6 +66,7 @@ fn any_command() -> impl Strategy<Value = Command> {
         (any_device(), 0_u16..).prop_map(|(device, number)| {
             Command::Revoke(Revoke { device: DeviceId { device: number, ..device } })
         }),
+        any_device().prop_map(|device| Command::RevokeRemovedDevice(Revoke { device })),
         any_device().prop_map(|device| Command::Erase(Erase { user: device.user })),
         (any_device(), any::<u64>())
             .prop_map(|(device, epoch)| Command::Release(Release { device, epoch })),

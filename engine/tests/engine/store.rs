@@ -18,6 +18,7 @@ mod released;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod resident_memory;
 mod restores;
+mod revocations;
 mod slow_callers;
 mod small_disk;
 mod snapshots;

@@ -282,10 +282,15 @@ impl KeyDirectory {
         device: &DeviceId,
         marker: &mut CallMarker,
     ) -> Result<ItemStatus, Status> {
-        let revoke = |device| Command::Revoke(Revoke { device });
-        let own = revoke(device.clone());
-        let command = match self.choose_revocation(device)? {
-            Some(revoked) => Ok(marker.substitute(&own, revoke(revoked))),
+        let shard = self.replicas.replica_for_user(&device.user)?.shard().clone();
+        let revoke = if shard.supports(FormatFeature::UnlimitedRevocations) {
+            Command::RevokeRemovedDevice
+        } else {
+            Command::Revoke
+        };
+        let own = Command::Revoke(Revoke { device: device.clone() });
+        let command = match choose_revocation(&shard, device) {
+            Some(device) => Ok(marker.substitute(&own, revoke(Revoke { device }))),
             None => marker.answer(own, CommandStatus::TooLarge),
         };
         let results = self.revocations.propose_revocations(vec![command]).await?;
@@ -293,23 +298,6 @@ impl KeyDirectory {
             ItemStatus::TooLarge => Err(errors::no_room_for_revocation()),
             status => Ok(status),
         }
-    }
-
-    /// Chooses what to revoke when a user removes a device: that device, or all devices of the
-    /// user. A shard holds a limited number of revocations, and some are reserved for operators.
-    /// `None` if it has no room.
-    fn choose_revocation(&self, device: &DeviceId) -> Result<Option<DeviceId>, Status> {
-        let shard = self.replicas.replica_for_user(&device.user)?.shard().clone();
-        let own = shard.revocation_count_of(&device.user);
-        let all = shard.revocation_count();
-        Ok(match own {
-            0 if all >= limits::REVOCATIONS_BY_USERS_MAX => None,
-            // A revocation for all devices replaces the user's others, so it needs no room.
-            1.. if own >= limits::REVOCATIONS_PER_USER_MAX || all >= limits::REVOCATIONS_SCARCE => {
-                Some(DeviceId::new(device.user.clone(), ALL_DEVICES))
-            }
-            _ => Some(device.clone()),
-        })
     }
 
     async fn unregister_removed_device(
@@ -328,6 +316,21 @@ impl KeyDirectory {
             marker.mark(unregister)
         };
         propose_for_status(&self.replicas, Ok(command)).await
+    }
+}
+
+/// Chooses what to revoke when a user removes a device: that device, or all devices of the user. A shard
+/// holds a limited number of such removals, because any user can cause them. `None` if it has no room.
+fn choose_revocation(shard: &Shard, device: &DeviceId) -> Option<DeviceId> {
+    let own = shard.removal_count_of(&device.user);
+    let all = shard.removal_count();
+    match own {
+        0 if all >= limits::REMOVALS_MAX => None,
+        // A revocation for all devices replaces the user's others, so it needs no room.
+        1.. if own >= limits::REMOVALS_PER_USER_MAX || all >= limits::REMOVALS_SCARCE => {
+            Some(DeviceId::new(device.user.clone(), ALL_DEVICES))
+        }
+        _ => Some(device.clone()),
     }
 }
 

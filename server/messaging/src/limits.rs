@@ -8,14 +8,16 @@ pub(crate) use switchboard_node::limits::{
     RULES_CHECK_INTERVAL, STREAM_RESPONSES_MAX, WATCH_CHECK_INTERVAL,
 };
 
-// Revocations by users
+// Devices that their own users have removed in the last 30 days
 
-/// A user with this many revocations who removes another device needs new tokens on all devices.
-pub(crate) const REVOCATIONS_PER_USER_MAX: usize = 64;
-/// While a shard has this many revocations, each user can keep only one.
-pub(crate) const REVOCATIONS_SCARCE: usize = switchboard_engine::limits::REVOCATIONS_MAX / 4;
-/// While a shard has this many revocations, only operators can add one.
-pub(crate) const REVOCATIONS_BY_USERS_MAX: usize = 2 * REVOCATIONS_SCARCE;
+/// A user with this many removals who removes another device needs new tokens on all devices.
+pub(crate) const REMOVALS_PER_USER_MAX: usize = 64;
+/// While a shard has this many removals, each user can keep only one.
+pub(crate) const REMOVALS_SCARCE: usize = 25_000;
+/// While a shard has this many removals, only operators can add a revocation.
+pub(crate) const REMOVALS_MAX: usize = 2 * REMOVALS_SCARCE;
+// Before format 10, operators need the other half of the table.
+const _: () = assert!(2 * REMOVALS_MAX <= switchboard_engine::limits::REVOCATIONS_MAX);
 
 // Calls
 

@@ -8,13 +8,14 @@
 //! | debts | until the budgets are full again |
 //! | ledgers of senders (`shares`) | while a mailbox is deep |
 //! | reports | until the back end has removed them; they never expire |
-//! | old revocations | from 30 days after a revocation until the user is erased |
+//! | old revocations (`old_revocations`) | from 30 days after a revocation until the user is erased |
 //!
 //! An *old revocation* is the date of a revocation that has left the table of recent ones. It keeps
 //! out a login token that lives longer than an entry of that table.
 
 mod encode;
 mod list;
+mod old_revocations;
 mod shares;
 
 use std::{
@@ -24,14 +25,13 @@ use std::{
     sync::Arc,
 };
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use siphasher::sip::SipHasher13;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::user_map::UserMap;
 use crate::{
-    ALL_DEVICES, AccessCommand, AccessMark, BudgetCharge, CommandStatus, DeviceId, ShardRange,
-    codec::{ByteReader, DecodeError, put_count},
+    AccessCommand, AccessMark, BudgetCharge, CommandStatus, ShardRange,
     limits::{
         BUDGETS, DEBT_MS_MAX, NEW_RECIPIENTS_BUDGET, RECIPIENTS_MAX, USER_BUCKETS,
         USER_REPORT_BYTES_MAX, USER_REPORTS_MAX,
@@ -63,7 +63,7 @@ struct AccessBucket {
     paid_at_ns: ByUser<[u64; BUDGETS]>,
     /// By device and kind of message.
     ledgers: ByUser<BTreeMap<(u16, u8), shares::SenderLedger>>,
-    old_revocations: ByUser<OldRevocations>,
+    old_revocations: old_revocations::OldRevocations,
 }
 
 impl AccessTable {
@@ -128,7 +128,7 @@ impl AccessTable {
         recipients.retain(|user, _| own.contains(user));
         paid_at_ns.retain(|user, _| own.contains(user));
         ledgers.retain(|user, _| own.contains(user));
-        old_revocations.retain(|user, _| own.contains(user));
+        old_revocations.trim(own);
     }
 
     pub(in crate::state) fn trim_reports(&mut self, own: ShardRange) {
@@ -319,79 +319,6 @@ impl AccessTable {
 
     pub(crate) fn report_count(&self) -> usize {
         self.reports.len()
-    }
-}
-
-#[derive(Clone, Copy, Debug)]
-struct OldRevocation {
-    /// The number of a device, or [`ALL_DEVICES`].
-    device: u16,
-    /// Tokens that were issued at this Unix time or earlier are revoked.
-    date_ms: u64,
-}
-
-impl OldRevocation {
-    fn covers(self, device: u16, issued_at_ms: u64) -> bool {
-        let is_addressed = self.device == device || self.device == ALL_DEVICES;
-        is_addressed && issued_at_ms <= self.date_ms
-    }
-}
-
-/// The old revocations of one user: at most one for each device number, ascending.
-#[derive(Clone, Debug, Default)]
-struct OldRevocations(Vec<OldRevocation>);
-
-impl OldRevocations {
-    fn covers(&self, device: u16, issued_at_ms: u64) -> bool {
-        self.0.iter().any(|revocation| revocation.covers(device, issued_at_ms))
-    }
-
-    fn add(&mut self, new: OldRevocation) {
-        if self.covers(new.device, new.date_ms) {
-            return;
-        }
-        self.0.retain(|old| !new.covers(old.device, old.date_ms));
-        let index = self.0.partition_point(|old| old.device < new.device);
-        self.0.reserve_exact(1);
-        self.0.insert(index, new);
-    }
-
-    fn encode(&self, out: &mut BytesMut) {
-        put_count(out, self.0.len());
-        for revocation in &self.0 {
-            out.put_u16_le(revocation.device);
-            out.put_u64_le(revocation.date_ms);
-        }
-    }
-
-    fn decode(reader: &mut ByteReader) -> Result<Self, DecodeError> {
-        let at = reader.offset();
-        let revocations = reader.list(2 + 8, |reader| {
-            Ok(OldRevocation { device: reader.u16()?, date_ms: reader.u64()? })
-        })?;
-        if !revocations.is_sorted_by(|a, b| a.device < b.device) {
-            return Err(DecodeError::Range { what: "old revocations", at });
-        }
-        Ok(Self(revocations))
-    }
-}
-
-impl AccessTable {
-    pub(in crate::state) fn add_old_revocation(&mut self, device: &DeviceId, date_ms: u64) {
-        let by_user = &mut self.bucket_mut(&device.user).old_revocations;
-        let revocations = by_user.entry(device.user[..].into()).or_default();
-        revocations.add(OldRevocation { device: device.device, date_ms });
-    }
-
-    /// True if an old revocation covers a token that was issued at the Unix time `issued_at_ms`.
-    pub(in crate::state) fn has_old_revocation(
-        &self,
-        device: &DeviceId,
-        issued_at_ms: u64,
-    ) -> bool {
-        let Some(bucket) = self.bucket(&device.user) else { return false };
-        let revocations = bucket.old_revocations.get(&device.user[..]);
-        revocations.is_some_and(|it| it.covers(device.device, issued_at_ms))
     }
 }
 

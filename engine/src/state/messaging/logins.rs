@@ -2,9 +2,8 @@
 //! `ClaimWithToken` is refused if its token was revoked.
 //!
 //! Sessions that were claimed before a revocation stay until they are released. So even a new shard
-//! leader can tell which gateways must close these connections.
-
-use std::sync::Arc;
+//! leader can tell which gateways must close these connections. From format 10 on, each of them has a
+//! flag. In earlier formats the leader finds them through the table of revocations, which is limited.
 
 use parking_lot::RwLock;
 use smallvec::SmallVec;
@@ -12,7 +11,7 @@ use smallvec::SmallVec;
 use super::{
     access::AccessTable,
     mailboxes::ShardMailboxes,
-    revocations::{Revocation, Revocations},
+    revocations::{Revocation, RevocationCause, Revocations},
     sessions::ShardSessions,
     user_map::{DeviceWriter, UserMap, UserView},
     users::Mailbox,
@@ -20,7 +19,8 @@ use super::{
 use crate::{
     ALL_DEVICES, DeviceId, PRIMARY_DEVICE, Session, ShardRange, ValueKey,
     command::{Claim, ClaimWithToken, Erase, Revoke},
-    format::FORMAT_LASTING_REVOCATIONS,
+    format::{FORMAT_LASTING_REVOCATIONS, FORMAT_UNLIMITED_REVOCATIONS},
+    limits::{EXPIRED_REVOCATIONS_PER_ENTRY, REVOCATIONS_MAX},
     reply::{ClaimReply, CommandStatus, EraseReply, Reply, RevokeReply},
     state::{ApplyContext, GroupHeader, values::ValueState},
 };
@@ -38,7 +38,7 @@ pub struct RevokedSessions {
 pub(crate) struct ShardLogins<'a> {
     pub(in crate::state) header: &'a RwLock<GroupHeader>,
     pub(in crate::state) users: &'a UserMap,
-    pub(in crate::state) revocations: &'a RwLock<Arc<Revocations>>,
+    pub(in crate::state) revocations: &'a RwLock<Revocations>,
     pub(in crate::state) access: &'a RwLock<AccessTable>,
 }
 
@@ -93,7 +93,8 @@ impl ShardLogins<'_> {
             let keeps_token = claim.push_token.is_empty()
                 || known.is_tab()
                 || known.push_token() == Some(&claim.push_token);
-            if keeps_token { Some((known.session()?, known.login_number())) } else { None }
+            let is_usable = keeps_token && !known.is_revoked();
+            if is_usable { Some((known.session()?, known.login_number())) } else { None }
         })?;
         let login = DeviceId::new(device.user.clone(), login_number);
         let is_same_connection = session.connection_id == claim.connection_id
@@ -113,13 +114,18 @@ impl ShardLogins<'_> {
     }
 
     #[inline(never)]
-    pub(in crate::state) fn revoke(&self, context: &ApplyContext, command: &Revoke) -> RevokeReply {
-        let is_lasting = context.has_format(FORMAT_LASTING_REVOCATIONS);
+    pub(in crate::state) fn revoke(
+        &self,
+        context: &ApplyContext,
+        command: &Revoke,
+        cause: RevocationCause,
+    ) -> RevokeReply {
+        let has_causes = context.has_format(FORMAT_LASTING_REVOCATIONS);
+        let cause = if has_causes { cause } else { RevocationCause::Erasure };
         let device = self.sessions().find_login_device(&command.device);
-        if !self.add_revocation(context, &device, is_lasting) {
+        let Some(sessions) = self.add_revocation(context, &device, cause) else {
             return RevokeReply::refused(CommandStatus::Overloaded);
-        }
-        let sessions = self.sessions_claimed_before(&device, context.position.get());
+        };
         RevokeReply { status: CommandStatus::Ok, revoked_at_ms: context.unix_ms, sessions }
     }
 
@@ -131,10 +137,9 @@ impl ShardLogins<'_> {
         values: &ValueState,
     ) -> EraseReply {
         let user = DeviceId { user: command.user.clone(), device: ALL_DEVICES };
-        if !self.add_revocation(context, &user, false) {
+        let Some(sessions) = self.add_revocation(context, &user, RevocationCause::Erasure) else {
             return EraseReply::refused(CommandStatus::Overloaded);
-        }
-        let sessions = self.sessions_claimed_before(&user, context.position.get());
+        };
         self.access.write().erase(&command.user);
         values.table.lock().remove_all(&ValueKey::of_user(&command.user), context.now_ms);
         self.users.write(&command.user, |user| {
@@ -159,41 +164,99 @@ impl ShardLogins<'_> {
         is_recently_revoked || self.access.read().has_old_revocation(device, issued_at_ms)
     }
 
-    fn add_revocation(&self, context: &ApplyContext, device: &DeviceId, is_lasting: bool) -> bool {
+    /// Returns the revoked sessions. `None` if the table of an earlier format is full.
+    fn add_revocation(
+        &self,
+        context: &ApplyContext,
+        device: &DeviceId,
+        cause: RevocationCause,
+    ) -> Option<SmallVec<[Session; 1]>> {
         let position = context.position.get();
-        let revocation = Revocation { position, at_ms: context.now_ms, is_lasting };
-        Arc::make_mut(&mut self.revocations.write()).insert(device, revocation)
+        let revocation = Revocation {
+            position,
+            at_ms: context.now_ms,
+            user: device.user[..].into(),
+            device: device.device,
+            cause,
+        };
+        let is_unlimited = context.has_format(FORMAT_UNLIMITED_REVOCATIONS);
+        let len_max = if is_unlimited { usize::MAX } else { REVOCATIONS_MAX };
+        if !self.revocations.write().insert(revocation, len_max) {
+            return None;
+        }
+        let sessions = self.sessions_claimed_before(device, position);
+        if is_unlimited {
+            self.mark_as_revoked(&sessions);
+        }
+        Some(sessions)
     }
 
-    /// Removes the expired revocations from the table of recent ones, and keeps their dates in the
-    /// access table. `own` is the range of the shard.
+    fn mark_as_revoked(&self, sessions: &[Session]) {
+        for Session { device, .. } in sessions {
+            self.users.write(&device.user, |user| {
+                if let Some(mut device) = user.device(device.device) {
+                    device.mark_as_revoked();
+                }
+            });
+        }
+    }
+
+    /// Marks the sessions that an earlier format has revoked, when the shard rises to format 10.
+    pub(in crate::state) fn mark_earlier_revoked_sessions(&self) {
+        self.mark_as_revoked(&self.search_revoked_sessions(0).sessions);
+    }
+
+    /// Removes expired revocations from the table of recent ones, and keeps their dates in the access
+    /// table. `own` is the range of the shard.
     pub(in crate::state) fn retire_revocations(&self, now_ms: u64, format: u8, own: ShardRange) {
-        if !self.revocations.read().has_expired_revocation(now_ms) {
+        if !self.revocations.read().has_more_expired(0, now_ms) {
             return;
         }
         let keeps_dates = u32::from(format) >= FORMAT_LASTING_REVOCATIONS;
+        let is_unlimited = u32::from(format) >= FORMAT_UNLIMITED_REVOCATIONS;
+        let count_max = if is_unlimited { EXPIRED_REVOCATIONS_PER_ENTRY } else { usize::MAX };
         let calendar = self.header.read().calendar.clone();
         // The lock stays held, so that a reader finds each revocation in one of the two tables.
         let mut table = self.revocations.write();
-        while let Some((revocation, device)) = Arc::make_mut(&mut table).pop_expired(now_ms) {
-            if keeps_dates && self.stays_with_user(revocation, &device, own) {
+        for revocation in std::iter::from_fn(|| table.pop_expired(now_ms)).take(count_max) {
+            if keeps_dates && self.stays_with_user(&revocation, own) {
                 let date_ms = calendar.final_unix_ms(revocation.at_ms);
-                self.access.write().add_old_revocation(&device, date_ms);
+                self.access.write().add_old_revocation(&revocation.device_id(), date_ms);
             }
         }
     }
 
     /// False if keeping the revocation could keep the name of an erased user.
-    fn stays_with_user(&self, revocation: Revocation, device: &DeviceId, own: ShardRange) -> bool {
+    fn stays_with_user(&self, revocation: &Revocation, own: ShardRange) -> bool {
         // During a split, the trim may already have passed a user of the other half.
-        if !own.contains(&device.user) {
+        if !own.contains(&revocation.user) {
             return false;
         }
-        let may_be_erasure = !revocation.is_lasting && device.device == ALL_DEVICES;
+        let may_be_erasure =
+            revocation.cause == RevocationCause::Erasure && revocation.device == ALL_DEVICES;
         if !may_be_erasure {
             return true;
         }
-        self.users.read(&device.user, |user| is_in_use(user, revocation))
+        self.users.read(&revocation.user, |user| is_in_use(user, revocation))
+    }
+
+    /// The number of recent revocations that users have caused by removing their devices. Earlier
+    /// formats do not tell these apart, so there every revocation counts.
+    pub(crate) fn removal_count(&self) -> usize {
+        let knows_removals = self.is_unlimited();
+        let table = self.revocations.read();
+        if knows_removals { table.removal_count() } else { table.len() }
+    }
+
+    /// Like [`Self::removal_count`], for one user.
+    pub(crate) fn removal_count_of(&self, user: &[u8]) -> usize {
+        let knows_removals = self.is_unlimited();
+        let counts = |it: &&Revocation| !knows_removals || it.cause == RevocationCause::Removal;
+        self.revocations.read().of_user(user).filter(counts).count()
+    }
+
+    fn is_unlimited(&self) -> bool {
+        u32::from(self.header.read().format) >= FORMAT_UNLIMITED_REVOCATIONS
     }
 
     /// Returns the sessions claimed before a position, for one device or for all of a user's
@@ -209,14 +272,22 @@ impl ShardLogins<'_> {
     }
 
     pub(crate) fn revoked_sessions(&self, after: u64) -> RevokedSessions {
+        if !self.is_unlimited() {
+            return self.search_revoked_sessions(after);
+        }
+        let last_position = self.header.read().last_position();
+        let sessions = self.users.revoked_sessions();
+        let settled = if sessions.is_empty() { last_position } else { after };
+        RevokedSessions { sessions, settled }
+    }
+
+    /// Looks up the user of each revocation after a position. Only earlier formats need that.
+    fn search_revoked_sessions(&self, after: u64) -> RevokedSessions {
         // Copy the revocations, because holding their lock during the look-ups would block `Revoke`
         // and `Erase`.
         let revocations: Vec<(u64, DeviceId)> = {
             let revocations = self.revocations.read();
-            revocations
-                .newer_than(after)
-                .map(|(it, device)| (it.position, device.clone()))
-                .collect()
+            revocations.newer_than(after).map(|it| (it.position, it.device_id())).collect()
         };
         let mut found = RevokedSessions { sessions: Vec::new(), settled: after };
         for (position, device) in revocations {
@@ -231,7 +302,7 @@ impl ShardLogins<'_> {
 
 /// True if the user has something that an erasure at the time of `revocation` would have removed.
 /// Messages do not count, because anybody can write to an erased user.
-fn is_in_use(user: UserView<'_>, revocation: Revocation) -> bool {
+fn is_in_use(user: UserView<'_>, revocation: &Revocation) -> bool {
     user.devices().any(|device| {
         let is_registered = device.number() != PRIMARY_DEVICE && !device.is_erased();
         let has_new_session = device.session().is_some_and(|it| it.epoch > revocation.position);

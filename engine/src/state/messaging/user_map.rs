@@ -20,6 +20,7 @@
 //! | `hashed_name`, `record_index` | the hashes of a name; the hash table of a bucket |
 //! | `hot_record`, `cold_record` | the layout of a user |
 //! | `gateway_table` | short numbers for gateway incarnations |
+//! | `revoked_sessions` | the sessions whose connections must still be closed |
 //! | `bucket_contents` | the memory of a bucket |
 //! | `arena`, `mapped_words` | memory that readers may access at any time |
 //! | `active_snapshots` | copies users before they change |
@@ -38,6 +39,7 @@ mod hashed_name;
 mod hot_record;
 mod mapped_words;
 mod record_index;
+mod revoked_sessions;
 mod session_index;
 #[cfg(test)]
 mod tests;
@@ -65,7 +67,7 @@ use self::{
 };
 use super::users::{MailboxUsage, UserRecord, UserTotals};
 use crate::{
-    PRIMARY_DEVICE, SessionRecord,
+    PRIMARY_DEVICE, Session, SessionRecord,
     limits::{PREFETCH_COMMANDS, USER_BUCKETS},
     prefetch::prefetch,
 };
@@ -221,6 +223,11 @@ impl UserMap {
     /// The gateway id and the incarnation of all sessions. No user is visited.
     pub(crate) fn session_gateways(&self) -> BTreeSet<(u32, u64)> {
         self.session_index.gateways.list()
+    }
+
+    /// The sessions that are marked as revoked. No user is visited.
+    pub(crate) fn revoked_sessions(&self) -> Vec<Session> {
+        self.session_index.revoked.list()
     }
 }
 

@@ -21,6 +21,8 @@ const CHECKPOINT: &str = include_str!("golden/checkpoint-v1.hex");
 const EXPORT: &str = include_str!("golden/export-v1.hex");
 const ENTRY_TABS: &str = include_str!("golden/entry-tabs-v10.hex");
 const EXPORT_TABS: &str = include_str!("golden/export-tabs-v10.hex");
+const ENTRY_REMOVAL: &str = include_str!("golden/entry-removal-v10.hex");
+const EXPORT_REMOVAL: &str = include_str!("golden/export-removal-v10.hex");
 const EXPORT_2: &str = include_str!("golden/export-v2.hex");
 const EXPORT_9: &str = include_str!("golden/export-v9.hex");
 const ENTRY_MARKS: &str = include_str!("golden/entry-marks-v10.hex");
@@ -274,6 +276,20 @@ fn the_bytes_of_hashes_sets_and_flushes_in_an_entry_and_in_an_export_are_stable(
     let (entry, _, export) = encode_and_apply(&super::fields::sample_commands());
     assert_golden("entry-fields-v6.hex", &entry, ENTRY_FIELDS);
     assert_golden("export-fields-v6.hex", &export, EXPORT_FIELDS);
+}
+
+#[test]
+fn the_bytes_of_a_removal_and_of_a_revoked_session_are_stable() {
+    let (entry, replica, export) = encode_and_apply(&[
+        Command::RaiseFormat(RaiseFormat { to: 10 }),
+        claim(&device("bob", 1), 5),
+        Command::RevokeRemovedDevice(Revoke { device: device("bob", 1) }),
+    ]);
+    assert_golden("entry-removal-v10.hex", &entry, ENTRY_REMOVAL);
+    assert_golden("export-removal-v10.hex", &export, EXPORT_REMOVAL);
+    let other = TestReplica::new(2, ShardOptions::default());
+    other.shard.import(&mut &export[..]).expect("import");
+    assert_eq!(other.shard.state_hash(), replica.shard.state_hash());
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! A failure prints the seed that reproduces it.
 
 use switchboard_engine::{
-    Command, Erase, Position, Purge, Revoke, Rules, ShardOptions,
+    Command, Erase, FORMAT_NEWEST, Position, Purge, RaiseFormat, Revoke, Rules, ShardOptions,
     fs::sim::Random,
     limits::{DAY_MS, TTL_MS_MAX},
 };
@@ -36,8 +36,13 @@ fn run_with_seed(seed: u64) {
     let mut driver = LogDriver::initialize(&[&one, &two], rules);
     let mut model = ShardModel::new(rules, driver.now_ms);
     let mut next_message = 0;
-    for _ in 0..STEPS {
-        let command = random_command(&mut random, &model, &mut next_message);
+    let upgrade_step = random.below(STEPS as u64 * 3 / 2) as usize;
+    for step in 0..STEPS {
+        let command = if step == upgrade_step {
+            Command::RaiseFormat(RaiseFormat { to: FORMAT_NEWEST })
+        } else {
+            random_command(&mut random, &model, &mut next_message)
+        };
         if matches!(command, Command::Tick) {
             driver.now_ms += random.below(TTL_MS_MAX / 20);
         }
@@ -55,6 +60,7 @@ fn run_with_seed(seed: u64) {
         }
         assert_eq!(one.shard.state_hash(), two.shard.state_hash());
         check_users(&one.shard, &model, &USERS);
+        check_totals(&one.shard, &model);
     }
     check_users(&two.shard, &model, &USERS);
     check_totals(&two.shard, &model);
@@ -94,6 +100,7 @@ fn random_command(random: &mut Random, model: &ShardModel, next_message: &mut u6
         }
         17 if random.one_in(2) => Command::Purge(Purge { device: known, reason: "test".into() }),
         17 if random.one_in(3) => Command::Erase(Erase { user: known.user }),
+        17 if random.one_in(3) => Command::RevokeRemovedDevice(Revoke { device: known }),
         17 => Command::Revoke(Revoke { device: device(user, random.below(4) as u16) }),
         18..=19 => {
             let tab = device(user, 2 + random.below(6) as u16);

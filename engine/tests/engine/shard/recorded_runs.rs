@@ -1,20 +1,24 @@
-//! Seeded random commands must give the hashes and the checkpoints that release 0.6.0 gave. Replicas of
-//! different releases would otherwise diverge.
+//! Seeded random commands must give the hashes and the checkpoints that earlier releases gave. Replicas
+//! of different releases would otherwise diverge.
 
 use std::path::Path;
 
 use bytes::Bytes;
 use switchboard_engine::{
-    AccessPolicy, Ack, Claim, ClaimKey, Command, DeviceId, Enqueue, EnqueueFromUser, Erase,
-    ForgetPushToken, HandOverCommand, MessageKind, PublishKeys, Purge, RaiseFormat, Reply, Revoke,
-    Rules, SetDeviceList, SetListedDevices, Shard, ShardOptions, ShardRange, Sweep, Unregister,
-    fs::sim::Random, limits::DAY_MS,
+    AccessChange, AccessCommand, AccessMark, AccessPolicy, Ack, Claim, ClaimKey, Command,
+    CommandStatus, DeviceId, Enqueue, EnqueueFromUser, Erase, ForgetPushToken, HandOverCommand,
+    MessageKind, PublishKeys, Purge, RaiseFormat, Reply, Revoke, Rules, SetDeviceList,
+    SetListedDevices, Shard, ShardOptions, ShardRange, Sweep, Unregister,
+    fs::sim::Random,
+    limits::{DAY_MS, REVOCATION_LIFE_MS, REVOCATIONS_MAX},
 };
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use super::support::{GROUP, LogDriver, TestReplica, id, release};
+use super::support::{GROUP, LogDriver, TestReplica, claim, device, id, release, status_of};
 
 const ENTRIES: u64 = 400;
+/// So many short commands fit into an entry of the test's log.
+const ENTRY_COMMANDS: usize = 2_000;
 /// The result of [`run`] in release 0.6.0, for the seeds from 0 on, with format 8.
 const DIGESTS: [u64; 6] = [
     0xbfbf_d2e8_ecd4_69b1,
@@ -30,6 +34,131 @@ fn random_commands_give_the_hashes_and_checkpoints_of_release_0_6() {
     for (seed, digest) in (0..).zip(DIGESTS) {
         assert_eq!(run(seed, 8, |_, _, _| ()), digest, "seed {seed}");
     }
+}
+
+/// The result of [`run_full_mailboxes`] in release 0.7.0, for the seeds from 0 on.
+const FULL_MAILBOX_DIGESTS: [u64; 4] =
+    [0x9a9d_0a2d_7a55_cfbc, 0x2714_8ca8_6d76_c97b, 0xb7e9_a814_3f20_69b4, 0x4ead_d816_a1d5_0d8e];
+/// The result of [`run_full_table`] in release 0.7.0.
+const FULL_TABLE_DIGEST: u64 = 0xb856_7638_3684_698d;
+
+#[test]
+fn in_format_9_full_mailboxes_have_the_ledgers_and_decisions_of_release_0_7() {
+    assert_eq!([0, 1, 2, 3].map(run_full_mailboxes), FULL_MAILBOX_DIGESTS);
+}
+
+#[test]
+fn in_format_9_a_full_table_of_revocations_behaves_as_in_release_0_7() {
+    assert_eq!(run_full_table(), FULL_TABLE_DIGEST);
+}
+
+/// A shard in format 9, with a digest of its statuses, hashes and checkpoints.
+struct RecordedShard {
+    replica: TestReplica,
+    driver: LogDriver,
+    digest: Xxh3,
+    refusals: usize,
+}
+
+impl RecordedShard {
+    fn new(seed: u64, rules: Rules) -> Self {
+        let replica = TestReplica::new(seed, ShardOptions { purge_after_checkpoint: true });
+        let driver = LogDriver::initialize(&[&replica], rules);
+        let mut shard = Self { replica, driver, digest: Xxh3::new(), refusals: 0 };
+        shard.propose(&[Command::RaiseFormat(RaiseFormat { to: 9 })]);
+        shard
+    }
+
+    fn propose(&mut self, commands: &[Command]) {
+        for entry in commands.chunks(ENTRY_COMMANDS) {
+            let replies = self.driver.propose(&[&self.replica], entry);
+            for status in replies.iter().filter_map(status_of) {
+                self.digest.update(&[status as u8]);
+                self.refusals += usize::from(status != CommandStatus::Ok);
+            }
+        }
+        self.digest.update(&self.replica.shard.state_hash().1.to_le_bytes());
+        let revoked = self.replica.shard.revoked_sessions(0);
+        self.digest.update(&(revoked.sessions.len() as u64 + revoked.settled).to_le_bytes());
+    }
+
+    fn restart_from_checkpoint(mut self) -> Self {
+        self.digest.update(&write_checkpoint(&self.replica));
+        Self { replica: self.replica.reopen(), ..self }
+    }
+}
+
+/// Senders keep the mailboxes of Bob full. Messages leave them at the front, in the middle and at the end.
+fn run_full_mailboxes(seed: u64) -> u64 {
+    let rules = Rules {
+        mailbox_messages_max: 1_500,
+        mailbox_bytes_max: if seed < 2 { 1 << 20 } else { 15_000 },
+        drop_oldest: seed % 2 == 1,
+        ..Rules::default()
+    };
+    let mut shard = RecordedShard::new(seed, rules);
+    let mut source = RandomCommands::new(seed);
+    let mut friends = AccessChange::default();
+    friends.users_max = 2;
+    friends.marks = ["ann", "cid"].map(|user| (user.into(), AccessMark::Allowed, true)).into();
+    shard.propose(&[Command::Access("bob".into(), AccessCommand::Change(friends))]);
+    for entry in 1..=ENTRIES {
+        shard.driver.now_ms += source.random.below(500);
+        let bob = device("bob", source.pick(&[1, 2]));
+        let page =
+            shard.replica.shard.fetch(&bob, source.random.below(entry) << 16, 1_024, 1 << 20);
+        let waiting = Vec::from_iter(page.expect("fetch").messages.iter().map(|it| it.seq));
+        let mut commands = vec![claim(&device("bob", 2), 1)];
+        for _ in 0..60 {
+            commands.push(source.command_for_full_mailbox(&bob, &waiting, rules));
+        }
+        shard.propose(&commands);
+        if entry % 170 == 0 {
+            shard = shard.restart_from_checkpoint();
+        }
+    }
+    let depth = shard.replica.shard.stat(&device("bob", 1)).messages;
+    assert!(depth > 500 && shard.refusals > 500, "{depth} messages, {} refusals", shard.refusals);
+    shard.digest.digest()
+}
+
+/// Revokes and erases beyond the limit, splits the shard, and lets the table expire.
+fn run_full_table() -> u64 {
+    let mut shard = RecordedShard::new(1, Rules::default());
+    let revoke = |number: usize| {
+        let device = device(&format!("user-{number}"), (number % 3) as u16);
+        if number % 4 == 1 {
+            Command::Erase(Erase { user: device.user })
+        } else {
+            Command::Revoke(Revoke { device })
+        }
+    };
+    shard.propose(&Vec::from_iter((0..9).map(|n| claim(&device(&format!("user-{n}"), 1), 1))));
+    // Each day repeats some users of the one before.
+    for first in (0..REVOCATIONS_MAX).step_by(25_000) {
+        shard.driver.now_ms += DAY_MS;
+        shard.propose(&Vec::from_iter((first..first + 26_000).map(revoke)));
+    }
+    assert_eq!(shard.replica.shard.revocation_count(), REVOCATIONS_MAX);
+    shard.propose(&[revoke(7), revoke(2 * REVOCATIONS_MAX)]);
+    shard = shard.restart_from_checkpoint();
+    shard.propose(&[Command::HandOver(HandOverCommand::Begin(ShardRange::ALL))]);
+    let id = shard.replica.shard.hand_over().expect("a split").id;
+    shard.propose(&[Command::HandOver(HandOverCommand::Seal(id))]);
+    while shard.replica.shard.hand_over().is_some() {
+        shard.propose(&[Command::HandOver(HandOverCommand::TrimPiece(id, 2))]);
+    }
+    for step_ms in [REVOCATION_LIFE_MS - 2 * DAY_MS, 2 * DAY_MS] {
+        shard.driver.now_ms += step_ms;
+        shard.propose(&[Command::Tick]);
+    }
+    shard.restart_from_checkpoint().digest.digest()
+}
+
+fn write_checkpoint(replica: &TestReplica) -> Vec<u8> {
+    let index = replica.shard.checkpoint().expect("checkpoint").index;
+    let path = format!("/data/checkpoints/{GROUP}-{index:016x}.ckpt");
+    replica.files.content(Path::new(&path)).expect("the checkpoint").to_vec()
 }
 
 /// Returns a digest of state hashes and checkpoints. `observe` sees the replies to each entry.
@@ -61,9 +190,7 @@ fn run(seed: u64, format: u32, mut observe: impl FnMut(&Shard, &[Bytes], &[Reply
         observe(&replica.shard, &source.users, &replies);
         digest.update(&replica.shard.state_hash().1.to_le_bytes());
         if entry % 50 == 0 {
-            let index = replica.shard.checkpoint().expect("checkpoint").index;
-            let path = format!("/data/checkpoints/{GROUP}-{index:016x}.ckpt");
-            digest.update(&replica.files.content(Path::new(&path)).expect("the checkpoint"));
+            digest.update(&write_checkpoint(&replica));
         }
         if entry % 170 == 0 {
             replica = replica.reopen();
@@ -161,6 +288,47 @@ impl RandomCommands {
                 cursor: 0,
                 sessions_max: 5,
             }),
+        }
+    }
+
+    /// `waiting` has some seqs of the mailbox of `to`.
+    fn command_for_full_mailbox(
+        &mut self,
+        to: &DeviceId,
+        waiting: &[u64],
+        rules: Rules,
+    ) -> Command {
+        let device = to.clone();
+        match self.random.below(5_000) {
+            0 => Command::Unregister(Unregister { device }),
+            1..5 => {
+                let mailbox_messages_max = self.pick(&[60, 700, 1_500, 1_500, 1_500]);
+                Command::SetRules(Rules { mailbox_messages_max, ..rules })
+            }
+            5..10 if !waiting.is_empty() => {
+                Command::Ack(Ack { device, epoch: 0, up_to_seq: waiting[0], seqs: Vec::new() })
+            }
+            10..600 if !waiting.is_empty() => {
+                let seqs = vec![self.pick(waiting), self.pick(waiting), waiting[waiting.len() - 1]];
+                Command::Ack(Ack { device, epoch: 0, up_to_seq: 0, seqs })
+            }
+            _ => {
+                let sender = self.pick(&["ann", "ann", "ann", "cid", "eve", "eve", "fay", "bob"]);
+                let message = Enqueue {
+                    to_user: device.user,
+                    to_device: self.pick(&[0, 0, device.device]),
+                    message_id: id(self.random.below(u64::MAX)),
+                    from: DeviceId::new(sender, 1),
+                    ttl_ms: self.pick(&[0, 0, 0, 2_000, 40_000]),
+                    kind: self.pick(&[
+                        MessageKind::Content,
+                        MessageKind::Content,
+                        MessageKind::Receipt,
+                    ]),
+                    body: self.bytes(&[1, 7, 30]),
+                };
+                Command::EnqueueFromUser(EnqueueFromUser::new(AccessPolicy::Unset, None, message))
+            }
         }
     }
 

@@ -1,14 +1,20 @@
 //! Revoked login tokens, and erased users.
 
 use switchboard_engine::{
-    ALL_DEVICES, ClaimReply, Command, CommandStatus, CorrectDate, Erase, EraseReply, MessageKind,
-    RaiseFormat, Reply, Revoke, RevokeReply, Rules, ShardOptions, limits::REVOCATION_LIFE_MS,
+    ALL_DEVICES, ClaimReply, Command, CommandStatus, CorrectDate, DeviceId, Erase, EraseReply,
+    HandOverCommand, MessageKind, RaiseFormat, Reply, Revoke, RevokeReply, Rules, ShardOptions,
+    ShardRange,
+    limits::{REVOCATION_LIFE_MS, REVOCATIONS_MAX},
 };
 
 use super::support::{
     LogDriver, START_MS, TestReplica, claim, claim_reply, claim_with_token, device, enqueue,
-    enqueue_reply, release,
+    enqueue_reply, release, status_of,
 };
+
+fn guest(number: usize, device_number: u16) -> DeviceId {
+    device(&format!("guest-{number}"), device_number)
+}
 
 struct TestShard {
     replica: TestReplica,
@@ -46,6 +52,30 @@ impl TestShard {
 
     fn raise_to_format_9(&mut self) {
         self.propose(Command::RaiseFormat(RaiseFormat { to: 9 }));
+    }
+
+    fn raise_to_format_10(&mut self) {
+        self.propose(Command::RaiseFormat(RaiseFormat { to: 10 }));
+    }
+
+    /// Revokes the guests with even numbers, and erases the others.
+    fn lock_out_guests(&mut self, count: usize) {
+        let lock_out = |number: usize| {
+            let device = guest(number, ALL_DEVICES);
+            if number.is_multiple_of(2) {
+                Command::Revoke(Revoke { device })
+            } else {
+                Command::Erase(Erase { user: device.user })
+            }
+        };
+        for commands in Vec::from_iter((0..count).map(lock_out)).chunks(2_000) {
+            let replies = self.driver.propose(&[&self.replica], commands);
+            assert!(replies.iter().all(|reply| status_of(reply) == Some(CommandStatus::Ok)));
+        }
+    }
+
+    fn log_guest_in(&mut self, number: usize) -> CommandStatus {
+        claim_reply(self.propose(claim_with_token(&guest(number, 1), 1, START_MS))).status
     }
 
     /// Lets so much time pass that all revocations leave the table.
@@ -246,4 +276,120 @@ fn a_revocation_from_before_format_9_stays_unless_it_may_be_an_erasure() {
         shard.log_in(2, START_MS);
         shard.erase();
     }));
+}
+
+#[test]
+fn format_10_has_no_limit_and_forgets_no_revocation_early() {
+    let mut shard = TestShard::new(1);
+    shard.raise_to_format_9();
+    shard.lock_out_guests(REVOCATIONS_MAX);
+    assert_eq!(shard.revoke(1).status, CommandStatus::Overloaded);
+    assert_eq!(shard.erase().status, CommandStatus::Overloaded);
+    shard.raise_to_format_10();
+    let count = REVOCATIONS_MAX + 10_000;
+    shard.lock_out_guests(count);
+    let mut shard = shard.restart().move_to_new_replica(2);
+    shard.driver.now_ms += REVOCATION_LIFE_MS - 1;
+    for number in (0..count).step_by(999) {
+        assert_eq!(shard.log_guest_in(number), CommandStatus::Fenced);
+    }
+    assert_eq!(shard.replica.shard.revocation_count(), count);
+}
+
+#[test]
+fn many_revocations_leave_the_table_in_short_entries_and_stay_in_force() {
+    let mut shard = TestShard::new(1);
+    shard.raise_to_format_10();
+    shard.lock_out_guests(2_000);
+    shard.erase();
+    shard.driver.now_ms += REVOCATION_LIFE_MS;
+    assert_eq!(shard.replica.shard.next_due_ms(), Some(shard.driver.now_ms));
+    for left in (256..=2_001).rev().step_by(256) {
+        assert_eq!(shard.replica.shard.revocation_count(), left);
+        assert!(shard.replica.shard.has_expiry_backlog(shard.driver.now_ms));
+        assert_eq!(shard.log_guest_in(1_000), CommandStatus::Fenced);
+        shard = shard.restart();
+    }
+    shard.propose(Command::Tick);
+    assert_eq!(shard.replica.shard.next_due_ms(), None);
+    assert!(!shard.knows_bob());
+}
+
+#[test]
+fn a_revoked_session_is_listed_until_it_ends_whatever_its_age() {
+    let mut shard = TestShard::new(1);
+    let epochs = [1, 2, 3, 4].map(|number| shard.log_in(number, START_MS).epoch);
+    shard.revoke(1);
+    shard.raise_to_format_10();
+    shard.revoke(2);
+    shard.revoke(3);
+    shard.wait_a_month();
+    let mut shard = shard.restart().move_to_new_replica(2);
+    assert_eq!(shard.revoked_epochs(), epochs[..3]);
+    shard.propose(release(&device("bob", 1), epochs[0]));
+    assert_eq!(shard.log_in(2, shard.driver.now_ms).status, CommandStatus::Ok);
+    assert_eq!(shard.revoked_epochs(), [epochs[2]]);
+    shard.erase();
+    shard.wait_a_month();
+    assert_eq!(shard.revoked_epochs().len(), 3);
+    for number in 2..=4 {
+        shard.propose(release(&device("bob", number), 0));
+    }
+    assert_eq!(shard.revoked_epochs(), [0; 0]);
+    assert!(!shard.knows_bob());
+}
+
+#[test]
+fn a_split_trims_revocations_in_pieces_that_a_restart_does_not_change() {
+    const GUESTS: usize = 3_000;
+    let steady = TestReplica::new(1, ShardOptions::default());
+    let mut restarted = TestReplica::new(2, ShardOptions::default());
+    let mut driver = LogDriver::initialize(&[&steady, &restarted], Rules::default());
+    let mut commands = vec![Command::RaiseFormat(RaiseFormat { to: 10 })];
+    for device in (0..GUESTS).map(|number| guest(number, 1)) {
+        commands.extend([claim(&device, 1), Command::RevokeRemovedDevice(Revoke { device })]);
+    }
+    commands.push(Command::HandOver(HandOverCommand::Begin(ShardRange::ALL)));
+    for entry in commands.chunks(500) {
+        driver.propose(&[&steady, &restarted], entry);
+    }
+    let id = steady.shard.hand_over().unwrap().id;
+    driver.propose_one(&[&steady, &restarted], Command::HandOver(HandOverCommand::Seal(id)));
+    while steady.shard.hand_over().is_some() {
+        let count_before = steady.shard.revocation_count();
+        let trim = Command::HandOver(HandOverCommand::TrimPiece(id, 500));
+        driver.propose_one(&[&steady, &restarted], trim);
+        assert!(count_before - steady.shard.revocation_count() <= 500);
+        restarted.shard.checkpoint().unwrap();
+        restarted = restarted.reopen();
+        assert_eq!(restarted.shard.state_hash(), steady.shard.state_hash());
+    }
+    let own = (0..GUESTS).filter(|it| steady.shard.range().contains(&guest(*it, 1).user)).count();
+    for shard in [&steady.shard, &restarted.shard] {
+        assert_eq!(shard.revocation_count(), own);
+        assert_eq!(shard.removal_count(), own);
+        assert_eq!(shard.revoked_sessions(0).sessions.len(), own);
+    }
+}
+
+#[test]
+fn from_format_10_on_only_the_removals_of_users_count_against_them() {
+    let count_removals = |it: &TestShard| {
+        [it.replica.shard.removal_count(), it.replica.shard.removal_count_of(b"bob")]
+    };
+    let mut shard = TestShard::new(1);
+    shard.lock_out_guests(10);
+    shard.revoke(2);
+    assert_eq!(count_removals(&shard), [11, 1]);
+    shard.raise_to_format_10();
+    for device in [device("bob", 3), device("bob", 4), device("ann", 2)] {
+        shard.propose(Command::RevokeRemovedDevice(Revoke { device }));
+    }
+    let mut shard = shard.restart();
+    assert_eq!(count_removals(&shard), [3, 2]);
+    shard.revoke(3);
+    assert_eq!(count_removals(&shard), [2, 1], "the operator's revocation replaces the removal");
+    shard.wait_a_month();
+    assert_eq!(count_removals(&shard), [0, 0]);
+    assert!(shard.is_revoked(4, START_MS));
 }

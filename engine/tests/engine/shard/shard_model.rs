@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use switchboard_engine::{
     ALL_DEVICES, Claim, ClaimReply, ClaimWithToken, Command, CommandStatus, DeviceEnqueueReply,
-    DeviceId, Enqueue, FORMAT_FULL_RECEIPT_LIMITS, MessageKind, PRIMARY_DEVICE, Reply, Rules,
-    Session, Shard, TabRefusal, limits::REVOCATION_LIFE_MS,
+    DeviceId, Enqueue, FORMAT_FULL_RECEIPT_LIMITS, FormatFeature, MessageKind, PRIMARY_DEVICE,
+    Reply, Rules, Session, Shard, TabRefusal, limits::REVOCATION_LIFE_MS,
 };
 
 /// A message in a mailbox, with all fields that a fetch returns.
@@ -81,6 +81,9 @@ pub(crate) enum ExpectedEnqueue {
     Duplicate(Vec<DeviceEnqueueReply>),
 }
 
+/// The recipient, if the format has one in the id, and the id that the sender has chosen.
+type ModelMessageId = (Option<Bytes>, [u8; 16]);
+
 /// The expected state of a shard.
 #[derive(Debug)]
 pub(crate) struct ShardModel {
@@ -92,10 +95,14 @@ pub(crate) struct ShardModel {
     /// use.
     devices: BTreeMap<DeviceId, ModelDevice>,
     /// The seq of each message id, and when the message was stored.
-    ids: BTreeMap<[u8; 16], (u64, u64)>,
+    ids: BTreeMap<ModelMessageId, (u64, u64)>,
+    /// The seqs of the messages that no new device inherits.
+    for_primary_alone: BTreeSet<u64>,
     /// Position and time of the latest revocation of each device. Device 0 stands for all devices
     /// of the user.
     revocations: BTreeMap<DeviceId, (u64, u64)>,
+    /// The epochs of revoked sessions whose revocations have left the table, from format 10 on.
+    long_revoked_epochs: BTreeSet<u64>,
     /// The tabs that the current command has ended as a side effect.
     ended_tabs: Vec<ModelSession>,
 }
@@ -109,7 +116,9 @@ impl ShardModel {
             now_ms,
             devices: BTreeMap::new(),
             ids: BTreeMap::new(),
+            for_primary_alone: BTreeSet::new(),
             revocations: BTreeMap::new(),
+            long_revoked_epochs: BTreeSet::new(),
             ended_tabs: Vec::new(),
         }
     }
@@ -119,6 +128,9 @@ impl ShardModel {
         self.now_ms = now_ms;
         for device in self.devices.values_mut() {
             device.mailbox.retain(|message| message.expires_at_ms > now_ms);
+        }
+        if FormatFeature::UnlimitedRevocations.is_in(self.format) {
+            self.long_revoked_epochs = self.revoked_epochs();
         }
         self.revocations.retain(|_, (_, at_ms)| *at_ms + REVOCATION_LIFE_MS > now_ms);
     }
@@ -167,7 +179,10 @@ impl ShardModel {
         seq: u64,
         was_duplicate: bool,
     ) -> ExpectedEnqueue {
-        if let Some((original, at_ms)) = self.ids.get(&c.message_id).copied() {
+        let has_recipient = FormatFeature::ListedDevices.is_in(self.format);
+        let id = (has_recipient.then(|| c.to_user.clone()), c.message_id);
+        let known = self.ids.get(&id).or_else(|| self.ids.get(&(None, c.message_id)));
+        if let Some((original, at_ms)) = known.copied() {
             let age_ms = self.now_ms - at_ms;
             let horizon_ms = self.rules.dedup_horizon_ms;
             let may_be_forgotten = age_ms >= horizon_ms && age_ms < horizon_ms + horizon_ms / 8 + 1;
@@ -194,7 +209,10 @@ impl ShardModel {
         if stored.iter().all(|stored| stored.status == CommandStatus::MailboxFull) {
             return ExpectedEnqueue::New(CommandStatus::MailboxFull, stored);
         }
-        self.ids.insert(c.message_id, (seq, self.now_ms));
+        self.ids.insert(id, (seq, self.now_ms));
+        if c.to_device == PRIMARY_DEVICE && self.format >= 9 {
+            self.for_primary_alone.insert(seq);
+        }
         ExpectedEnqueue::New(CommandStatus::Ok, stored)
     }
 
@@ -244,12 +262,13 @@ impl ShardModel {
     }
 
     /// Returns the replaced session and the evicted device (0 if none). `None` if the user has too
-    /// many devices.
+    /// many devices. See [`Self::inherit_messages`] for `has_backlog`.
     pub(crate) fn claim(
         &mut self,
         id: &DeviceId,
         epoch: u64,
         connection_id: u64,
+        has_backlog: bool,
     ) -> Option<(Option<ModelSession>, u16)> {
         let replaced_tab = self.replace_tab(id);
         let mut evicted = 0;
@@ -257,11 +276,29 @@ impl ShardModel {
             evicted = self.find_idle_device(&id.user)?;
             self.devices.remove(&DeviceId { user: id.user.clone(), device: evicted });
         }
+        if FormatFeature::ListedDevices.is_in(self.format) && !self.devices.contains_key(id) {
+            let mailbox = self.inherit_messages(id, has_backlog);
+            self.devices.insert(id.clone(), ModelDevice { mailbox, ..<_>::default() });
+        }
         let device = self.devices.entry(id.clone()).or_default();
         device.last_seen_ms = self.now_ms;
         device.is_erased = false;
         let replaced = device.session.replace(ModelSession { epoch, connection_id });
         Some((replaced.or(replaced_tab), evicted))
+    }
+
+    /// What a new device gets of the messages for a primary device that has not logged in. A shard may
+    /// forget an earlier login, so the model then follows the shard (`has_backlog`).
+    fn inherit_messages(&self, new: &DeviceId, has_backlog: bool) -> Vec<ModelMessage> {
+        let ModelDevice { mut mailbox, session, last_seen_ms, .. } = self.device(&primary_of(new));
+        if session.is_some() || (last_seen_ms > 0 && !has_backlog) {
+            return Vec::new();
+        }
+        mailbox.retain(|it| !it.is_receipt && !self.for_primary_alone.contains(&it.seq));
+        for (_, other) in self.devices.iter().filter(|(id, it)| id.user == new.user && !it.is_tab) {
+            mailbox.retain(|message| other.mailbox.iter().any(|it| it.seq == message.seq));
+        }
+        mailbox
     }
 
     /// Returns the session of an older tab, if the new tab has replaced one.
@@ -415,7 +452,8 @@ impl ShardModel {
             let login = self.login_of(id);
             let mut revocations =
                 [&login, &all].into_iter().filter_map(|id| self.revocations.get(id));
-            revocations.any(|(position, _)| epoch < *position).then_some(epoch)
+            let is_revoked = revocations.any(|(position, _)| epoch < *position);
+            (is_revoked || self.long_revoked_epochs.contains(&epoch)).then_some(epoch)
         };
         self.devices.iter().filter_map(epoch).collect()
     }
@@ -446,7 +484,7 @@ pub(crate) fn check_reply(model: &mut ShardModel, position: u64, command: &Comma
             check_claim(model, position, &c.claim, reply);
         }
         (Command::ClaimShared(c), _) => check_shared_claim(model, position, c, reply),
-        (Command::Revoke(c), Reply::Revoked(reply)) => {
+        (Command::Revoke(c) | Command::RevokeRemovedDevice(c), Reply::Revoked(reply)) => {
             assert_eq!(reply.sessions.len(), model.revoke(&c.device, position));
             assert_eq!((reply.status, reply.revoked_at_ms), (CommandStatus::Ok, model.now_ms));
         }
@@ -518,7 +556,7 @@ fn check_shared_claim(model: &mut ShardModel, epoch: u64, c: &ClaimWithToken, re
 }
 
 fn check_claim(model: &mut ShardModel, position: u64, c: &Claim, reply: &ClaimReply) {
-    let expected = model.claim(&c.device, position, c.connection_id);
+    let expected = model.claim(&c.device, position, c.connection_id, reply.backlog > 0);
     let Some((replaced, evicted)) = expected else {
         return assert_eq!(reply.status, CommandStatus::Invalid);
     };

@@ -4,9 +4,9 @@ use std::{path::Path, sync::Arc};
 
 use bytes::Bytes;
 use switchboard_engine::{
-    Ack, Claim, ClaimReply, ClaimWithToken, Command, DeviceId, Enqueue, EnqueueReply, EntryBuilder,
-    EntryPayload, GroupId, Init, LogId, MessageKind, Page, Release, Reply, Rules, Shard,
-    ShardOpenError, ShardOptions,
+    Ack, Claim, ClaimReply, ClaimWithToken, Command, CommandStatus, DeviceId, Enqueue,
+    EnqueueReply, EntryBuilder, EntryPayload, GroupId, Init, LogId, MessageKind, Page, Release,
+    Reply, Rules, Shard, ShardOpenError, ShardOptions,
     fs::{Files, sim::SimFiles},
     log::{Log, LogOptions, Record, WriterMode},
 };
@@ -198,4 +198,15 @@ pub(crate) fn enqueue_reply(reply: Reply) -> EnqueueReply {
 pub(crate) fn claim_reply(reply: Reply) -> ClaimReply {
     let Reply::Claimed(reply) = reply else { panic!("not a reply to a claim: {reply:?}") };
     reply
+}
+
+/// The status in the reply to a claim, a message, a revocation or an erasure. `None` for other replies.
+pub(crate) fn status_of(reply: &Reply) -> Option<CommandStatus> {
+    match reply {
+        Reply::Claimed(reply) => Some(reply.status),
+        Reply::Enqueued(reply) => Some(reply.status),
+        Reply::Revoked(reply) => Some(reply.status),
+        Reply::Erased(reply) => Some(reply.status),
+        _ => None,
+    }
 }

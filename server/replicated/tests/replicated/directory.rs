@@ -14,7 +14,8 @@ mod watches;
 use std::time::{Duration, SystemTime};
 
 use futures::FutureExt as _;
-use switchboard_engine::{Durability, Options, Store};
+use switchboard_api::v1::ItemStatus;
+use switchboard_engine::{Durability, Options, Store, limits::REVOCATIONS_MAX};
 use switchboard_harness::TIMEOUT;
 use switchboard_replicated::{
     Directory, ReplicatedStore,
@@ -187,6 +188,22 @@ async fn remote_on_three_nodes() {
     let stores = start_with_steady_leaders(&copies).await;
     run_whole_suite([1, 2, 3].map(|id| copies.operator(id).into())).await;
     close_all(stores).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shard_with_100_000_erasures_still_revokes_and_erases() {
+    let copies = Copies::new(1);
+    let [store] = start_all([copies.options(1).shards(1)]).await;
+    let remote = copies.operator(1);
+    for first in (0..REVOCATIONS_MAX).step_by(1_000) {
+        let guests = (first..first + 1_000).map(|number| format!("guest-{number}").into());
+        let results = remote.erase(guests.collect()).await.unwrap();
+        assert!(results.iter().all(|result| result.status() == ItemStatus::Ok));
+    }
+    let setup = Setup::new([store.clone().into(), remote.into(), store.clone().into()]).await;
+    sessions::check_revocation(&setup).await;
+    sessions::check_erasure(&setup).await;
+    store.close().await.unwrap();
 }
 
 #[tokio::test]

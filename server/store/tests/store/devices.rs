@@ -149,6 +149,35 @@ async fn the_id_of_a_call_repeats_that_call_and_authorizes_no_other_removal() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_a_user_who_removes_many_devices_needs_new_tokens_on_all() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = start(dir.path()).await;
+    let mut keys = KeyServiceClient::new(store.channel.clone());
+    let user_key = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap();
+    let publish = v1::PublishKeysRequest {
+        device: Some(device("bob", 1)),
+        keys: Some(v1::DeviceKeys { one_time_keys: Vec::new(), fallback_key: "key".into() }),
+        device_list: sign_list(&user_key, 1, &[1]),
+        ..<_>::default()
+    };
+    keys.publish(publish).await.unwrap();
+    let devices = (100..200).map(|number| device("bob", number)).collect();
+    let by_operator = v1::RevokeRequest { devices, ..<_>::default() };
+    UserServiceClient::new(store.channel.clone()).revoke(by_operator).await.unwrap();
+    for removals in 1..=65 {
+        let request = v1::RemoveDeviceRequest {
+            device: Some(device("bob", 1 + removals)),
+            device_list: sign_list(&user_key, (1 + removals).into(), &[1]),
+            ..<_>::default()
+        };
+        assert_eq!(keys.remove(request).await.unwrap().into_inner().status(), ItemStatus::Ok);
+        let expected = if removals <= 64 { ItemStatus::Ok } else { ItemStatus::Fenced };
+        assert_eq!(log_in(&mut store, 1, 1).await, expected, "after {removals} removals");
+    }
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_removal_that_overtakes_the_keys_of_the_remaining_device_keeps_the_user_reachable() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = start(dir.path()).await;

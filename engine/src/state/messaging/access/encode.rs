@@ -6,8 +6,9 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{
-    AccessBucket, AccessMarks, AccessTable, OldRevocations, RecipientSet,
+    AccessBucket, AccessMarks, AccessTable, RecipientSet, bucket_of,
     list::AccessList,
+    old_revocations::OldRevocations,
     shares::{LedgerEntry, SenderLedger},
 };
 use crate::{
@@ -61,6 +62,7 @@ impl AccessTable {
     /// Adds the records of one part. No seq may be above `last_position`.
     pub(crate) fn decode(&mut self, part: Bytes, last_position: u64) -> Result<(), DecodeError> {
         let reader = &mut ByteReader::new(part);
+        let mut old_revocations = Vec::new();
         while reader.remaining() > 0 {
             let at = reader.offset();
             let kind = reader.u8()?;
@@ -78,7 +80,7 @@ impl AccessTable {
                 LEDGER => {
                     let mailbox = (reader.u16()?, reader.u8()?);
                     let ledger = decode_ledger(reader)?;
-                    ledger.entries.iter().map(|it| it.seq).chain([last_position]).is_sorted()
+                    ledger.last_seq() <= last_position
                         && bucket.ledgers.entry(name).or_default().insert(mailbox, ledger).is_none()
                 }
                 REPORT => {
@@ -94,12 +96,18 @@ impl AccessTable {
                     seq <= last_position
                 }
                 OLD_REVOCATIONS => {
-                    bucket.old_revocations.insert(name, OldRevocations::decode(reader)?).is_none()
+                    old_revocations.push((user, OldRevocations::decode_user(reader)?));
+                    true
                 }
                 tag => return Err(DecodeError::Tag { what: "access record", tag, at }),
             };
             if !is_valid {
                 return Err(DecodeError::Range { what: "access record", at });
+            }
+        }
+        for users in old_revocations.chunk_by(|a, b| bucket_of(&a.0) == bucket_of(&b.0)) {
+            if !self.bucket_mut(&users[0].0).old_revocations.fill(users) {
+                return Err(DecodeError::Range { what: "old revocations", at: reader.offset() });
             }
         }
         Ok(())
@@ -137,18 +145,15 @@ impl AccessBucket {
                 begin_record(out, LEDGER, user);
                 out.put_u16_le(*device);
                 out.put_u8(*kind);
-                put_count(out, ledger.entries.len());
-                for entry in &ledger.entries {
+                put_count(out, ledger.len());
+                for entry in ledger.entries() {
                     out.put_u64_le(entry.seq);
                     out.put_u32_le(entry.sender);
                     out.put_u32_le(entry.body_bytes);
                 }
             }
         }
-        for (user, revocations) in &self.old_revocations {
-            begin_record(out, OLD_REVOCATIONS, user);
-            revocations.encode(out);
-        }
+        self.old_revocations.encode(out, |out, user| begin_record(out, OLD_REVOCATIONS, user));
     }
 }
 
@@ -166,7 +171,11 @@ fn decode_list(reader: &mut ByteReader) -> Result<AccessList, DecodeError> {
 fn decode_ledger(reader: &mut ByteReader) -> Result<SenderLedger, DecodeError> {
     let mut ledger = SenderLedger::default();
     for _ in 0..reader.count(8 + 4 + 4)? {
+        let at = reader.offset();
         let seq = reader.u64()?;
+        if seq <= ledger.last_seq() {
+            return Err(DecodeError::Range { what: "seq in a ledger", at });
+        }
         let sender = reader.u32()?;
         let body_bytes = reader.u32()?;
         ledger.push(LedgerEntry { seq, sender, body_bytes });

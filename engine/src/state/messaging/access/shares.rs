@@ -17,7 +17,7 @@
 //! - Store the sender in each waiting message. That costs 8 bytes on top of 40, also in the many
 //!   mailboxes that never fill.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::RwLock;
 
@@ -26,7 +26,10 @@ use crate::{
     Enqueue, MessageKind,
     state::{
         ApplyContext,
-        messaging::users::{Mailbox, MailboxUsage},
+        messaging::{
+            position_list::{PositionList, Positioned},
+            users::{Mailbox, MailboxUsage},
+        },
     },
 };
 
@@ -36,6 +39,12 @@ pub(super) struct LedgerEntry {
     /// The hash of the sender. The lowest bit is set for a stranger.
     pub(super) sender: u32,
     pub(super) body_bytes: u32,
+}
+
+impl Positioned for LedgerEntry {
+    fn position(&self) -> u64 {
+        self.seq
+    }
 }
 
 impl LedgerEntry {
@@ -49,22 +58,44 @@ impl LedgerEntry {
 }
 
 /// The senders of a mailbox's messages. Acks and expiry do not update a ledger, so it may count
-/// messages that are gone. It is compared with the mailbox before a sender is refused.
+/// messages that are gone. It is compared with the mailbox before a sender is refused, but only where
+/// the mailbox has changed since the last comparison.
 #[derive(Clone, Debug, Default)]
 pub(super) struct SenderLedger {
-    pub(super) entries: VecDeque<LedgerEntry>,
+    entries: PositionList<LedgerEntry>,
     by_sender: BTreeMap<u32, MailboxUsage>,
     strangers: MailboxUsage,
-    /// The length and the tail of the mailbox at the last comparison. While they stay, another
-    /// comparison would change nothing. So this field need not be equal on all replicas.
-    compared_with: (usize, u64),
+    /// The sender and the seq of each entry. `None` until a sender's oldest message has to be dropped.
+    seqs_by_sender: Option<BTreeSet<(u32, u64)>>,
 }
 
 impl SenderLedger {
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub(super) fn last_seq(&self) -> u64 {
+        self.entries.last_position()
+    }
+
+    pub(super) fn entries(&self) -> impl Iterator<Item = &LedgerEntry> {
+        self.entries.iter()
+    }
+
     pub(super) fn push(&mut self, entry: LedgerEntry) {
-        self.compared_with = (0, u64::MAX);
-        self.entries.push_back(entry);
+        self.entries.push(entry);
         self.update_totals(entry, MailboxUsage::plus);
+        if let Some(seqs) = &mut self.seqs_by_sender {
+            seqs.insert((entry.sender, entry.seq));
+        }
+    }
+
+    fn remove(&mut self, seq: u64) {
+        let Some(entry) = self.entries.remove(seq) else { return };
+        self.update_totals(entry, MailboxUsage::minus);
+        if let Some(seqs) = &mut self.seqs_by_sender {
+            seqs.remove(&(entry.sender, entry.seq));
+        }
     }
 
     fn update_totals(
@@ -82,26 +113,42 @@ impl SenderLedger {
         }
     }
 
+    /// Each side skips to the other's next seq, so a long stretch of removed messages is one step.
     pub(super) fn has_messages_in(&self, mailbox: &Mailbox) -> bool {
-        self.entries.iter().rev().any(|entry| mailbox.get(entry.seq).is_some())
+        let mut after_seq = 0;
+        while let Some(entry) = self.entries.after(after_seq).next()
+            && let Some(message) = mailbox.messages_after(entry.seq - 1).next()
+        {
+            if message.seq() == entry.seq {
+                return true;
+            }
+            after_seq = message.seq() - 1;
+        }
+        false
     }
 
-    fn forget_removed_messages(&mut self, mailbox: &Mailbox) {
-        if self.compared_with == (mailbox.len(), mailbox.tail()) {
-            return;
-        }
-        let mut entries = std::mem::take(&mut self.entries);
-        let mut seqs = mailbox.iter().map(|message| message.seq()).peekable();
-        entries.retain(|entry| {
-            while seqs.next_if(|seq| *seq < entry.seq).is_some() {}
-            let is_waiting = seqs.peek() == Some(&entry.seq);
-            if !is_waiting {
-                self.update_totals(*entry, MailboxUsage::minus);
+    /// `kind` is the kind of the messages in this ledger.
+    fn forget_removed_messages(&mut self, mailbox: &mut Mailbox, kind: MessageKind) {
+        for changed in mailbox.take_changed_seqs(kind) {
+            let after_seq = changed.start().saturating_sub(1);
+            let mut waiting = mailbox.messages_after(after_seq).map(|it| it.seq()).peekable();
+            let mut removed = Vec::new();
+            for entry in self.entries.after(after_seq).take_while(|it| changed.contains(&it.seq)) {
+                while waiting.next_if(|seq| *seq < entry.seq).is_some() {}
+                if waiting.peek() != Some(&entry.seq) {
+                    removed.push(entry.seq);
+                }
             }
-            is_waiting
-        });
-        self.entries = entries;
-        self.compared_with = (mailbox.len(), mailbox.tail());
+            for seq in removed {
+                self.remove(seq);
+            }
+        }
+    }
+
+    fn find_oldest_seq(&mut self, sender: u32) -> Option<u64> {
+        let list_all = || self.entries.iter().map(|entry| (entry.sender, entry.seq)).collect();
+        let seqs = self.seqs_by_sender.get_or_insert_with(list_all);
+        seqs.range((sender, 0)..=(sender, u64::MAX)).next().map(|(_, seq)| *seq)
     }
 
     fn has_room(&self, entry: LedgerEntry, used: MailboxUsage, limit: MailboxUsage) -> bool {
@@ -150,19 +197,19 @@ pub(in crate::state) fn reserve_share(
     let entry = LedgerEntry { seq: context.position.get(), sender, body_bytes };
     let ledgers = table.bucket_mut(user).ledgers.entry(user.into()).or_default();
     let ledger = ledgers.entry((device, kind.to_u8())).or_default();
-    if !ledger.has_room(entry, used, limit) || ledger.entries.len() > 2 * mailbox.len() {
-        ledger.forget_removed_messages(mailbox);
+    if !ledger.has_room(entry, used, limit) || ledger.len() > 2 * mailbox.len() {
+        ledger.forget_removed_messages(mailbox, kind);
     }
     let mut dropped = 0;
     while !ledger.has_room(entry, mailbox.usage_of(kind), limit) {
         if !drops_oldest {
             return (false, dropped);
         }
-        let Some(oldest) = ledger.entries.iter().find(|entry| entry.sender == sender) else {
+        let Some(oldest) = ledger.find_oldest_seq(sender) else {
             return (false, dropped);
         };
-        dropped += mailbox.ack(0, &[oldest.seq]);
-        ledger.forget_removed_messages(mailbox);
+        dropped += mailbox.ack(0, &[oldest]);
+        ledger.remove(oldest);
     }
     ledger.push(entry);
     (true, dropped)

@@ -4,7 +4,7 @@
 //!   header   cold record 38 │ flags 2 │ devices 16 │ length of the name 8
 //!   name     padded with zeros to whole words
 //!   device   low bits of the session's time 44 │ flags 4 │ number 16      ┐
-//!            is tab 1 │ mailbox 31 │ gateway number 32, or 0 if offline   │ for each device,
+//!            flags 2 │ mailbox 30 │ gateway number 32, or 0 if offline    │ for each device,
 //!            epoch; without a session, the time last seen                 │ ascending by number
 //!            connection id                                                ┘
 //! ```
@@ -203,7 +203,8 @@ impl HotDevice<'_> {
     pub(super) const IS_UNLISTED: BitField = BitField { word: 0, shift: 19, bits: 1 };
     const LOW_TIME: BitField = BitField { word: 0, shift: 20, bits: LOW_TIME_BITS };
     pub(super) const GATEWAY: BitField = BitField { word: 1, shift: 0, bits: 32 };
-    pub(super) const MAILBOX: BitField = BitField { word: 1, shift: 32, bits: 31 };
+    pub(super) const MAILBOX: BitField = BitField { word: 1, shift: 32, bits: 30 };
+    pub(super) const IS_REVOKED: BitField = BitField { word: 1, shift: 62, bits: 1 };
     pub(super) const IS_TAB: BitField = BitField { word: 1, shift: 63, bits: 1 };
     const EPOCH_OR_LAST_SEEN: usize = 2;
     const CONNECTION: usize = 3;

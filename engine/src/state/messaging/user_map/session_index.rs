@@ -19,6 +19,7 @@ use super::{
     hashed_name::{HashSecret, HashedName, UserHashes},
     hot_record::HotRecord,
     record_index::{RecordEntry, RecordIndex, entries_for},
+    revoked_sessions::RevokedSessionTable,
 };
 use crate::{
     PRIMARY_DEVICE, SessionRecord, limits::USER_BUCKETS, prefetch::prefetch_bytes, state::seqlock,
@@ -68,6 +69,8 @@ pub(crate) struct SessionIndex {
     /// Holds the hot records.
     pub(super) arena: Arena,
     pub(super) gateways: GatewayTable,
+    /// Look-ups do not read it.
+    pub(super) revoked: RevokedSessionTable,
 }
 
 impl SessionIndex {
@@ -78,6 +81,7 @@ impl SessionIndex {
             tables: Arena::default(),
             arena: Arena::default(),
             gateways: GatewayTable::default(),
+            revoked: RevokedSessionTable::default(),
         }
     }
 

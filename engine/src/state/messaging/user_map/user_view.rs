@@ -125,6 +125,7 @@ impl<'a> UserView<'a> {
             }
             out.is_erased = device.is_erased();
             out.is_tab = device.is_tab();
+            out.is_revoked = device.is_revoked();
         }
     }
 
@@ -174,6 +175,11 @@ impl<'a> DeviceView<'a> {
     #[inline]
     pub(crate) fn is_tab(self) -> bool {
         self.words.get(HotDevice::IS_TAB) != 0
+    }
+
+    #[inline]
+    pub(crate) fn is_revoked(self) -> bool {
+        self.words.get(HotDevice::IS_REVOKED) != 0
     }
 
     /// The number under which the device logs in and gets messages. A tab has the primary device's.

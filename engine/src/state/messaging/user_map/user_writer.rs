@@ -9,6 +9,8 @@
 
 use std::ops::Range;
 
+use bytes::Bytes;
+
 use super::{
     bucket_contents::BucketContents,
     cold_record::{
@@ -259,6 +261,9 @@ impl<'a> UserWriter<'a> {
             } else {
                 words.set_offline(device.last_seen_ms);
             }
+            if device.is_revoked {
+                DeviceWriter { user: self, rank }.mark_as_revoked();
+            }
             if !device.mailbox.is_empty() {
                 let messages = std::mem::take(device.mailbox.to_mut());
                 DeviceWriter { user: self, rank }.change_mailbox(|mailbox| *mailbox = messages);
@@ -295,6 +300,7 @@ impl<'a> DeviceWriter<'_, 'a> {
     /// Begins or replaces the session.
     #[inline]
     pub(crate) fn set_online(&mut self, session: &SessionRecord, last_seen_ms: u64) {
+        self.unmark_revoked_session();
         let gateways = &self.user.index.gateways;
         let origin = SessionOrigin::of(session, last_seen_ms);
         let old = self.words().get(HotDevice::GATEWAY);
@@ -310,12 +316,31 @@ impl<'a> DeviceWriter<'_, 'a> {
 
     /// Removes the session, if there is one.
     pub(crate) fn set_offline(&mut self, last_seen_ms: u64) {
+        self.unmark_revoked_session();
         let old = self.words().get(HotDevice::GATEWAY);
         self.user.interrupt_readers();
         self.words().set_offline(last_seen_ms);
         if old != 0 {
             self.user.contents.totals.sessions -= 1;
             self.user.index.gateways.release(old);
+        }
+    }
+
+    /// Marks the session, if there is one. The flag ends with the session.
+    pub(crate) fn mark_as_revoked(&mut self) {
+        let Some(session) = self.view().session() else { return };
+        let name = Bytes::copy_from_slice(self.user.key.name);
+        self.user.index.revoked.insert(session.to_session(&name, self.view().number()));
+        self.words().set(HotDevice::IS_REVOKED, true);
+    }
+
+    #[inline]
+    fn unmark_revoked_session(&mut self) {
+        if self.view().is_revoked()
+            && let Some(session) = self.view().session()
+        {
+            self.user.index.revoked.remove(session.epoch);
+            self.words().set(HotDevice::IS_REVOKED, false);
         }
     }
 

@@ -33,7 +33,7 @@ const HAS_KEYS: u8 = 32;
 /// Set only together with `HAS_KEYS`, and only if the history is not all zeros.
 const HAS_HISTORY: u8 = 64;
 /// Set only together with `HAS_SESSION`, and never for the primary device. So these flags always
-/// follow [`SEVERAL_DEVICES`], and cannot be taken for one of the three markers below.
+/// follow [`SEVERAL_DEVICES`], and cannot be taken for one of the four markers below.
 const IS_TAB: u8 = 128;
 /// This byte replaces the flags if the user has devices other than the primary one. A count
 /// follows, then the number, flags and fields of each device.
@@ -43,6 +43,8 @@ const SEVERAL_DEVICES: u8 = 0x80;
 const HAS_DEVICE_LIST: u8 = 0x81;
 /// Marks the numbers of the listed devices. They follow the signed list.
 const HAS_LISTED_DEVICES: u8 = 0x82;
+/// Marks the numbers of the devices whose sessions are revoked. They come just before the devices.
+const HAS_REVOKED_SESSIONS: u8 = 0x83;
 
 const SESSION_BYTES: usize = 4 * 8 + 4;
 const LOCATION_BYTES: usize = 8;
@@ -70,6 +72,11 @@ pub(crate) fn encode_user(
             out.put_u8(HAS_LISTED_DEVICES);
             encode_device_numbers(out, devices);
         }
+    }
+    if user.devices.iter().any(|device| device.is_revoked) {
+        let revoked = user.devices.iter().filter(|device| device.is_revoked);
+        out.put_u8(HAS_REVOKED_SESSIONS);
+        encode_device_numbers(out, &Vec::from_iter(revoked.map(|device| device.number)));
     }
     if let [device] = &user.devices[..]
         && device.number == PRIMARY_DEVICE
@@ -259,6 +266,11 @@ fn decode_user(
         }
         user.device_list = Some(list);
     }
+    let mut revoked = Vec::new();
+    if flags == HAS_REVOKED_SESSIONS {
+        revoked = decode_device_numbers(reader)?;
+        flags = reader.u8()?;
+    }
     if flags == SEVERAL_DEVICES {
         for _ in 0..reader.count(2 + 1)? {
             let number = reader.u16()?;
@@ -267,6 +279,11 @@ fn decode_user(
         }
     } else {
         decode_device(reader, PRIMARY_DEVICE, flags, context, &mut user.devices)?;
+    }
+    for number in revoked {
+        let device = user.devices.iter_mut().find(|it| it.number == number && it.session.is_some());
+        let missing = DecodeError::Range { what: "revoked session", at: reader.offset() };
+        device.ok_or(missing)?.is_revoked = true;
     }
     if !user.is_valid() {
         return Err(DecodeError::Range { what: "devices", at: reader.offset() });

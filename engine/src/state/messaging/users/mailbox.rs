@@ -15,7 +15,7 @@ mod run_tree;
 use std::{collections::btree_map, ops::RangeInclusive};
 
 use message_run::MessageRun;
-use run_tree::RunTree;
+use run_tree::{RunChanges, RunTree};
 
 use super::QueuedMessage;
 use crate::{
@@ -297,6 +297,19 @@ impl Mailbox {
             self.remove(*seq..=*seq);
         }
         u32::try_from(len_before - self.len()).unwrap_or(u32::MAX)
+    }
+
+    /// Ranges of seqs, outside of which no message was added or removed since the last call with this
+    /// `kind`. Only a deep mailbox remembers that, so any other returns all seqs.
+    pub(crate) fn take_changed_seqs(
+        &mut self,
+        kind: MessageKind,
+    ) -> impl Iterator<Item = RangeInclusive<u64>> + use<> {
+        let changes = match self {
+            Self::Deep(tree) => tree.take_changes(kind),
+            _ => RunChanges::default(),
+        };
+        changes.into_ranges()
     }
 
     /// Removes all messages, and returns their count and total body size.

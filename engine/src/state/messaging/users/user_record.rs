@@ -54,6 +54,8 @@ pub(crate) struct DeviceRecord<'a> {
     pub(crate) is_erased: bool,
     /// True for a shared connection. Such a device always has a session, and is never the primary one.
     pub(crate) is_tab: bool,
+    /// The session is revoked, and its connection must be closed. Never set before format 10.
+    pub(crate) is_revoked: bool,
 }
 
 impl DeviceRecord<'_> {
@@ -68,6 +70,7 @@ impl DeviceRecord<'_> {
             keys: None,
             is_erased: false,
             is_tab: false,
+            is_revoked: false,
         }
     }
 
@@ -87,6 +90,7 @@ impl DeviceRecord<'_> {
             keys: self.keys,
             is_erased: self.is_erased,
             is_tab: self.is_tab,
+            is_revoked: self.is_revoked,
         }
     }
 }

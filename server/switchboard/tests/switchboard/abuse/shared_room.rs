@@ -79,26 +79,21 @@ fn a_few_accounts_cannot_use_up_the_one_time_keys_of_a_device() {
 }
 
 #[test]
-fn removed_devices_leave_room_for_the_revocations_of_operators() {
-    const ROOM: u32 = 4;
+fn operators_revoke_without_a_limit_and_leave_users_room_to_remove_devices() {
     let system = TestSystem::start(SystemSettings::default());
-    for user in ["eve", "mallory"] {
-        system.log_in(user).publish_keys().unwrap();
-    }
-    let answer = system.log_in("mallory").remove_device(99);
-    let Frame::KeyResponse(KeyResponse { response, .. }) = answer else { panic!("{answer:?}") };
-    assert_eq!(response, Some(Response::Remove(<_>::default())));
-    let earlier = (ROOM as usize..REVOCATIONS_MAX)
-        .map(|number| DeviceRef { user: number.to_string().into(), device: 0 });
+    system.log_in("eve").publish_keys().unwrap();
+    let earlier =
+        (0..REVOCATIONS_MAX).map(|number| DeviceRef { user: number.to_string().into(), device: 0 });
     system.with_client(async |client| {
         for batch in earlier.collect::<Vec<_>>().chunks(1_000) {
             let results = client.revoke(batch.to_vec()).await.unwrap();
             assert!(results.iter().all(|result| result.status() == ItemStatus::Ok));
         }
     });
-    for device in 100..100 + ROOM {
-        system.log_in("eve").remove_device(device);
-        system.log_in("mallory").remove_device(device);
+    for device in [98, 99] {
+        let answer = system.log_in("eve").remove_device(device);
+        let Frame::KeyResponse(KeyResponse { response, .. }) = answer else { panic!("{answer:?}") };
+        assert_eq!(response, Some(Response::Remove(<_>::default())));
     }
     system.call("POST /v1/users/bob/revoke", "");
     system.call("DELETE /v1/users/carol", "");

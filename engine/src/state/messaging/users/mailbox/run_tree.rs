@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::{UsageByKind, message_run::MessageRun};
-use crate::state::messaging::users::QueuedMessage;
+use crate::{MessageKind, state::messaging::users::QueuedMessage};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RunTree {
@@ -18,6 +18,32 @@ pub(crate) struct RunTree {
     usage: UsageByKind,
     /// All content has a higher seq. With this, dropping the oldest content skips a receipt only once.
     pub(super) content_after_seq: u64,
+    /// `None` until the ledger of the senders of content has asked for changes.
+    content_changes: Option<RunChanges>,
+    receipt_changes: Option<RunChanges>,
+}
+
+/// Where a mailbox has changed since a ledger was compared with it. It is no part of the replicated state.
+/// The default says that everything may have changed.
+#[derive(Clone, Debug, Default)]
+pub(super) struct RunChanges {
+    /// The highest seq at the comparison.
+    tail: u64,
+    /// The key and the former last seq of each run up to `tail` that has lost messages.
+    shortened: BTreeMap<u64, u64>,
+}
+
+impl RunChanges {
+    fn note_removal(&mut self, key: u64, last_seq: u64) {
+        if key <= self.tail {
+            self.shortened.entry(key).or_insert(last_seq);
+        }
+    }
+
+    pub(super) fn into_ranges(self) -> impl Iterator<Item = RangeInclusive<u64>> {
+        let later = self.tail + 1..=u64::MAX;
+        self.shortened.into_iter().map(|(key, last_seq)| key..=last_seq).chain([later])
+    }
 }
 
 impl RunTree {
@@ -101,6 +127,10 @@ impl RunTree {
     /// Lets `remove` take messages out of the run that can hold `seq`. Returns the key of that run.
     fn shorten_run_at(&mut self, seq: u64, remove: impl FnOnce(&mut MessageRun)) -> Option<u64> {
         let (&key, run) = self.runs.range_mut(..=seq).next_back()?;
+        let last_seq = run.as_slice().last()?.seq();
+        for changes in self.content_changes.iter_mut().chain(&mut self.receipt_changes) {
+            changes.note_removal(key, last_seq);
+        }
         let usage_before = run.usage();
         let expiry_before_ms = run.next_expiry_ms();
         remove(run);
@@ -113,6 +143,16 @@ impl RunTree {
             self.expiries.insert((run.next_expiry_ms(), key));
         }
         Some(key)
+    }
+
+    /// Returns the changes since the last call with this `kind`.
+    pub(super) fn take_changes(&mut self, kind: MessageKind) -> RunChanges {
+        let tail = self.last_run().last().map_or(0, QueuedMessage::seq);
+        let changes = match kind {
+            MessageKind::Content => &mut self.content_changes,
+            MessageKind::Receipt => &mut self.receipt_changes,
+        };
+        changes.replace(RunChanges { tail, shortened: BTreeMap::new() }).unwrap_or_default()
     }
 
     /// Takes the run out if there is exactly one. The tree must then be dropped.

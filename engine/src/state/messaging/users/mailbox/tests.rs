@@ -188,3 +188,22 @@ fn one_expired_message_of_a_deep_mailbox_is_found_in_its_run() {
     assert_eq!(mailbox.drop_expired(9), 9_999);
     assert!(mailbox.is_empty());
 }
+
+#[test]
+fn a_send_to_a_deep_and_full_mailbox_compares_only_the_runs_that_have_changed() {
+    const DEPTH: u64 = 100_000;
+    let mut mailbox = Mailbox::default();
+    for seq in 1..=DEPTH {
+        mailbox.push(message(seq, 1, if seq == 70_000 { 5 } else { 1_000 }));
+    }
+    assert!(mailbox.take_changed_seqs(MessageKind::Content).eq([1..=u64::MAX]));
+    mailbox.ack(1, &[50_000]);
+    mailbox.drop_expired(5);
+    mailbox.push(message(DEPTH + 1, 1, 1_000));
+    let ranges = Vec::from_iter(mailbox.take_changed_seqs(MessageKind::Content));
+    let is_compared = |seq: &u64| ranges.iter().any(|range| range.contains(seq));
+    assert!([1, 50_000, 70_000, DEPTH + 1].iter().all(is_compared));
+    assert_eq!((1..=DEPTH).filter(is_compared).count(), 3 * 64);
+    assert!(mailbox.take_changed_seqs(MessageKind::Content).eq([DEPTH + 2..=u64::MAX]));
+    assert!(mailbox.take_changed_seqs(MessageKind::Receipt).eq([1..=u64::MAX]));
+}

@@ -1,0 +1,131 @@
+//! The dates of revocations that have left the table of recent ones.
+//!
+//! They stay until their user is erased, so a shard can have many millions. A change beside a snapshot
+//! copies only one path of a tree.
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::AccessTable;
+use crate::{
+    ALL_DEVICES, DeviceId, ShardRange,
+    codec::{ByteReader, DecodeError, put_count},
+    value::FieldTree,
+};
+
+const ENCODED_BYTES: usize = 2 + 8;
+
+#[derive(Clone, Copy, Debug)]
+struct OldRevocation {
+    /// The number of a device, or [`ALL_DEVICES`].
+    device: u16,
+    /// Tokens that were issued at this Unix time or earlier are revoked.
+    date_ms: u64,
+}
+
+impl OldRevocation {
+    fn covers(self, device: u16, issued_at_ms: u64) -> bool {
+        let is_addressed = self.device == device || self.device == ALL_DEVICES;
+        is_addressed && issued_at_ms <= self.date_ms
+    }
+}
+
+fn read_revocations(encoded: &[u8]) -> impl Iterator<Item = OldRevocation> {
+    let (revocations, _) = encoded.as_chunks::<ENCODED_BYTES>();
+    revocations.iter().map(|&[low, high, date @ ..]| OldRevocation {
+        device: u16::from_le_bytes([low, high]),
+        date_ms: u64::from_le_bytes(date),
+    })
+}
+
+/// The encoded revocations of each user of a bucket: at most one for each device number, ascending.
+#[derive(Clone, Default)]
+pub(super) struct OldRevocations(FieldTree);
+
+impl std::fmt::Debug for OldRevocations {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "old revocations of {} users", self.0.len())
+    }
+}
+
+impl OldRevocations {
+    fn of_user(&self, user: &[u8]) -> impl Iterator<Item = OldRevocation> {
+        read_revocations(self.0.get(user).unwrap_or_default())
+    }
+
+    fn covers(&self, device: &DeviceId, issued_at_ms: u64) -> bool {
+        self.of_user(&device.user).any(|it| it.covers(device.device, issued_at_ms))
+    }
+
+    fn add(&mut self, device: &DeviceId, date_ms: u64) {
+        if self.covers(device, date_ms) {
+            return;
+        }
+        let new = OldRevocation { device: device.device, date_ms };
+        let kept = self.of_user(&device.user).filter(|old| !new.covers(old.device, old.date_ms));
+        let mut revocations = Vec::from_iter(kept);
+        revocations.insert(revocations.partition_point(|old| old.device < new.device), new);
+        let mut encoded = Vec::with_capacity(revocations.len() * ENCODED_BYTES);
+        for revocation in revocations {
+            encoded.put_u16_le(revocation.device);
+            encoded.put_u64_le(revocation.date_ms);
+        }
+        self.0 = self.0.change(&[(&device.user, Some(&encoded))]);
+    }
+
+    pub(super) fn remove(&mut self, user: &[u8]) {
+        if self.0.get(user).is_some() {
+            self.0 = self.0.change(&[(user, None)]);
+        }
+    }
+
+    pub(super) fn trim(&mut self, own: ShardRange) {
+        let foreign = self.0.iter_from(0).filter(|(user, _)| !own.contains(user));
+        self.0 = self.0.change(&Vec::from_iter(foreign.map(|(user, _)| (user, None))));
+    }
+
+    /// Appends a record for each user. `begin_record` writes its head.
+    pub(super) fn encode(&self, out: &mut BytesMut, begin_record: impl Fn(&mut BytesMut, &[u8])) {
+        for (user, encoded) in self.0.iter_from(0) {
+            begin_record(out, user);
+            put_count(out, encoded.len() / ENCODED_BYTES);
+            out.put_slice(encoded);
+        }
+    }
+
+    /// Reads the revocations of one record, for [`Self::fill`].
+    pub(super) fn decode_user(reader: &mut ByteReader) -> Result<Bytes, DecodeError> {
+        let at = reader.offset();
+        let count = reader.count(ENCODED_BYTES)?;
+        let encoded = reader.bytes(count * ENCODED_BYTES)?;
+        if !read_revocations(&encoded).is_sorted_by(|a, b| a.device < b.device) {
+            return Err(DecodeError::Range { what: "old revocations", at });
+        }
+        Ok(encoded)
+    }
+
+    /// Adds all users of the bucket at once. Returns false if it has some already, or if their names do
+    /// not ascend.
+    pub(super) fn fill(&mut self, users: &[(Bytes, Bytes)]) -> bool {
+        if self.0.len() > 0 || !users.is_sorted_by(|a, b| a.0 < b.0) {
+            return false;
+        }
+        let changes = users.iter().map(|(user, encoded)| (&user[..], Some(&encoded[..])));
+        self.0 = self.0.change(&Vec::from_iter(changes));
+        true
+    }
+}
+
+impl AccessTable {
+    pub(in crate::state) fn add_old_revocation(&mut self, device: &DeviceId, date_ms: u64) {
+        self.bucket_mut(&device.user).old_revocations.add(device, date_ms);
+    }
+
+    /// True if an old revocation covers a token that was issued at the Unix time `issued_at_ms`.
+    pub(in crate::state) fn has_old_revocation(
+        &self,
+        device: &DeviceId,
+        issued_at_ms: u64,
+    ) -> bool {
+        self.bucket(&device.user).is_some_and(|it| it.old_revocations.covers(device, issued_at_ms))
+    }
+}
