@@ -21,6 +21,7 @@ mod misbehaving_clients;
 mod pipe;
 mod rebalance;
 mod recovery;
+mod revocations;
 mod session_map;
 mod values_embedded;
 mod values_redis;
@@ -68,6 +69,7 @@ pub const ROWS: &[ReportRow] = &[
     ReportRow { id: "C12", name: "connections", measure: connections::measure },
     ReportRow { id: "C13", name: "logins", measure: logins::measure },
     ReportRow { id: "C14", name: "failover", measure: failover::measure },
+    ReportRow { id: "C14revoked", name: "revocations", measure: revocations::measure },
     ReportRow { id: "C15", name: "dead-gateway", measure: dead_gateway::measure },
     ReportRow { id: "C16", name: "shard-move", measure: rebalance::measure },
     ReportRow { id: "C19", name: "embedded", measure: values_embedded::measure },

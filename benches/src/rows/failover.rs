@@ -16,27 +16,41 @@ use crate::peers::{PeerOutcome, etcd};
 use crate::run::BenchRun;
 
 const KILLS: u64 = 11;
-const SHARDS: u32 = 16;
+pub(super) const SHARDS: u32 = 16;
 
 pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
-    let kills = run.scaled(KILLS).max(1);
-    run.print_progress(format_args!("C14: {kills} kills"));
-    let mut cluster = StoreCluster::start::<3>(run, SHARDS)?;
-    let failovers = tokio::runtime::Runtime::new()?.block_on(cluster.measure_failovers(kills))?;
-    let outages: Vec<_> = failovers.iter().map(|failover| failover.outage).collect();
-    drop(cluster);
+    let outages = measure_outages(run, &mut StoreCluster::start::<3>(run, SHARDS)?)?;
     run.print_progress("C14: etcd");
     let scratch = run.scratch_dir()?;
-    let etcd = PeerOutcome::of_etcd("three nodes", etcd::measure_failover(scratch.path(), kills));
-    let entry = |id: &str, description: &str, quantile: f64, target_ms: f64| {
-        let ms = |outages: &Vec<Duration>| {
-            percentile(&mut outages.clone(), quantile).as_secs_f64() * 1e3
-        };
-        cost(id, description, ms(&outages), "ms").target(target_ms).peer(&etcd, ms)
+    let etcd_outages = etcd::measure_failover(scratch.path(), outages.len() as u64);
+    let etcd = PeerOutcome::of_etcd("three nodes", etcd_outages);
+    let add_peer = |(entry, quantile): (ReportEntry, f64)| {
+        entry.peer(&etcd, |outages| percentile_ms(outages, quantile))
     };
+    Ok(describe_outages("C14", &outages).map(add_peer).into())
+}
+
+pub(super) fn measure_outages(run: &BenchRun, cluster: &mut StoreCluster) -> Result<Vec<Duration>> {
+    let kills = run.scaled(KILLS).max(1);
+    run.print_progress(format_args!("C14: {kills} kills"));
+    let failovers = tokio::runtime::Runtime::new()?.block_on(cluster.measure_failovers(kills))?;
+    Ok(failovers.iter().map(|failover| failover.outage).collect())
+}
+
+/// The entries for the median and for the longest outage, each with its quantile.
+pub(super) fn describe_outages(row: &str, outages: &[Duration]) -> [(ReportEntry, f64); 2] {
+    let describe = |name: &str, description: &str, quantile: f64, target_ms: f64| {
+        let ms = percentile_ms(outages, quantile);
+        (cost(&format!("{row}.{name}"), description, ms, "ms").target(target_ms), quantile)
+    };
+    let kills = outages.len();
     let median = format!("time until all shards accept writes after a kill, median of {kills}");
-    Ok(vec![
-        entry("C14.median", &median, 0.5, 800.0),
-        entry("C14.worst", "the longest of these times", 1.0, 1_200.0),
-    ])
+    [
+        describe("median", &median, 0.5, 800.0),
+        describe("worst", "the longest of these times", 1.0, 1_200.0),
+    ]
+}
+
+fn percentile_ms(outages: &[Duration], quantile: f64) -> f64 {
+    percentile(&mut outages.to_vec(), quantile).as_secs_f64() * 1e3
 }
