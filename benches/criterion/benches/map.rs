@@ -3,7 +3,7 @@
 
 use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, Criterion, Throughput, criterion_group, criterion_main};
-use switchboard_benches::peers::session_tables::{DashMap, LockedMaps, Papaya, Scc, SessionTable};
+use switchboard_benches::peers::session_tables::{LockedMaps, SessionTable};
 use switchboard_benches::workload::{
     ShardDriver,
     messenger_users::{device_number, sign_up_all},
@@ -72,9 +72,13 @@ fn bench_lookups<const N: usize>(criterion: &mut Criterion) {
     group.throughput(Throughput::Elements(1));
     drop(driver);
     bench_table_lookup::<N, LockedMaps<N>>(&mut group, "64 locks around hashbrown");
-    bench_table_lookup::<N, Papaya<N>>(&mut group, "papaya");
-    bench_table_lookup::<N, DashMap<N>>(&mut group, "dashmap");
-    bench_table_lookup::<N, Scc<N>>(&mut group, "scc");
+    #[cfg(feature = "peers")]
+    {
+        use switchboard_benches::peers::session_tables::{DashMap, Papaya, Scc};
+        bench_table_lookup::<N, Papaya<N>>(&mut group, "papaya");
+        bench_table_lookup::<N, DashMap<N>>(&mut group, "dashmap");
+        bench_table_lookup::<N, Scc<N>>(&mut group, "scc");
+    }
     group.finish();
 }
 
