@@ -27,7 +27,7 @@ pub use self::{
 #[allow(deprecated)]
 pub use crate::deprecated::Fault;
 use crate::{
-    limits,
+    limits, reasons,
     v1::{DeviceRef, ItemStatus},
 };
 
@@ -193,28 +193,28 @@ impl ValidationError {
     #[must_use]
     pub fn reason(&self) -> &'static str {
         match self {
-            Self::DeviceMissing { .. } => "DEVICE_MISSING",
-            Self::UserLength { .. } => "USER_LENGTH",
-            Self::DeviceRange { .. } => "DEVICE_RANGE",
-            Self::MessageIdLength { .. } => "MESSAGE_ID_LENGTH",
-            Self::NoCopyId => "NO_COPY_ID",
-            Self::CopyId => "COPY_ID",
-            Self::BodyTooLarge { .. } | Self::SignalTooLarge { .. } => "BODY_TOO_LARGE",
-            Self::KeysTooLarge { .. } => "KEYS_TOO_LARGE",
-            Self::DeviceListMissing => "DEVICE_LIST_MISSING",
-            Self::TooMany { .. } => "TOO_MANY_ITEMS",
-            Self::Empty { .. } => "EMPTY_LIST",
-            Self::TextLength { .. } => "TEXT_LENGTH",
-            Self::ControlCharacter { .. } => "CONTROL_CHARACTER",
-            Self::RequestTooLarge { .. } => "REQUEST_TOO_LARGE",
-            Self::ReservedUser => "RESERVED_USER",
-            Self::UnknownValue { .. } => "UNKNOWN_VALUE",
-            Self::SameUser => "SAME_USER",
-            Self::BackEndOnly { .. } => "BACK_END_ONLY",
-            Self::BudgetFactor { .. } => "BUDGET_FACTOR",
-            Self::ValueTooLarge { .. } => "VALUE_TOO_LARGE",
-            Self::ValueWrite { .. } => "INVALID_WRITE",
-            Self::InvalidTab => "INVALID_TAB",
+            Self::DeviceMissing { .. } => reasons::DEVICE_MISSING,
+            Self::UserLength { .. } => reasons::USER_LENGTH,
+            Self::DeviceRange { .. } => reasons::DEVICE_RANGE,
+            Self::MessageIdLength { .. } => reasons::MESSAGE_ID_LENGTH,
+            Self::NoCopyId => reasons::NO_COPY_ID,
+            Self::CopyId => reasons::COPY_ID,
+            Self::BodyTooLarge { .. } | Self::SignalTooLarge { .. } => reasons::BODY_TOO_LARGE,
+            Self::KeysTooLarge { .. } => reasons::KEYS_TOO_LARGE,
+            Self::DeviceListMissing => reasons::DEVICE_LIST_MISSING,
+            Self::TooMany { .. } => reasons::TOO_MANY_ITEMS,
+            Self::Empty { .. } => reasons::EMPTY_LIST,
+            Self::TextLength { .. } => reasons::TEXT_LENGTH,
+            Self::ControlCharacter { .. } => reasons::CONTROL_CHARACTER,
+            Self::RequestTooLarge { .. } => reasons::REQUEST_TOO_LARGE,
+            Self::ReservedUser => reasons::RESERVED_USER,
+            Self::UnknownValue { .. } => reasons::UNKNOWN_VALUE,
+            Self::SameUser => reasons::SAME_USER,
+            Self::BackEndOnly { .. } => reasons::BACK_END_ONLY,
+            Self::BudgetFactor { .. } => reasons::BUDGET_FACTOR,
+            Self::ValueTooLarge { .. } => reasons::VALUE_TOO_LARGE,
+            Self::ValueWrite { .. } => reasons::INVALID_WRITE,
+            Self::InvalidTab => reasons::INVALID_TAB,
         }
     }
 }

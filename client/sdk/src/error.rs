@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use switchboard_api::v1::ItemStatus;
+use switchboard_api::{reasons, v1::ItemStatus};
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
@@ -52,7 +52,9 @@ impl Error {
     #[must_use]
     pub fn item_status(&self) -> ItemStatus {
         match self {
-            Self::Retryable { reason, .. } if reason == "OVERLOADED" => ItemStatus::Overloaded,
+            Self::Retryable { reason, .. } if reason == reasons::OVERLOADED => {
+                ItemStatus::Overloaded
+            }
             _ => ItemStatus::Unavailable,
         }
     }
@@ -69,7 +71,7 @@ pub(crate) const NO_CONNECTION: &str = "NO_CONNECTION";
 
 /// True if the node tells its clients to use another node.
 pub(crate) fn is_dismissal(status: &Status) -> bool {
-    matches!(reason(status).as_str(), "OUT_OF_SERVICE" | "TOO_MANY_CONNECTIONS")
+    matches!(reason(status).as_str(), reasons::OUT_OF_SERVICE | reasons::TOO_MANY_CONNECTIONS)
 }
 
 /// The wait before a retry, if the server does not specify it.
@@ -120,14 +122,14 @@ pub(crate) fn no_answer() -> Error {
 }
 
 pub(crate) fn queue_full() -> Error {
-    retryable("OVERLOADED", "too many calls of this client wait for the node".to_owned())
+    retryable(reasons::OVERLOADED, "too many calls of this client wait for the node".to_owned())
 }
 
 /// Turns the status of an item that has to be repeated into an error.
 pub(crate) fn check_answered(status: ItemStatus) -> Result<ItemStatus, Error> {
     match status {
         ItemStatus::Overloaded => {
-            Err(retryable("OVERLOADED", "it is overloaded, or its disks are full".into()))
+            Err(retryable(reasons::OVERLOADED, "it is overloaded, or its disks are full".into()))
         }
         ItemStatus::Unavailable => Err(no_answer()),
         _ => Ok(status),
@@ -137,7 +139,7 @@ pub(crate) fn check_answered(status: ItemStatus) -> Result<ItemStatus, Error> {
 pub(crate) const NO_ANSWER: &str = "no leader of the value's shard has answered";
 
 pub(crate) fn no_leader_of_value() -> Error {
-    retryable("UNAVAILABLE", NO_ANSWER.to_owned())
+    retryable(reasons::UNAVAILABLE, NO_ANSWER.to_owned())
 }
 
 pub(crate) fn runtime_ended() -> Error {

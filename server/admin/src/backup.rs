@@ -18,6 +18,7 @@ use std::{
 use bytes::BytesMut;
 use switchboard_api::{
     file_storage::note_backup,
+    reasons,
     v1::{self, backup_response::Content},
 };
 use switchboard_engine::{Command, FormatFeature, GroupId, META_GROUP, Shard, ShardRange, planted};
@@ -139,7 +140,7 @@ impl Backups {
 
     fn check_no_split_since(&self, shards: Option<u32>) -> Result<(), Status> {
         if let Some(reason) = self.replicas.explain_inactive_cell() {
-            return Err(errors::placement_refused("CELL_REFUSED", reason.to_owned()));
+            return Err(errors::placement_refused(reasons::CELL_REFUSED, reason.to_owned()));
         }
         let is_unchanged =
             self.replicas.active_split().is_none() && self.replicas.shard_count() == shards;

@@ -14,7 +14,10 @@ pub(crate) mod splits;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use switchboard_api::v1::{self, change_placement_request::Change};
+use switchboard_api::{
+    reasons,
+    v1::{self, change_placement_request::Change},
+};
 use switchboard_controller::{Controller, checks};
 use switchboard_engine::{
     Command, CommandStatus, NodeInfo, NodeState, ReadmitNode, ReplicaMove, Reply, SetNode,
@@ -125,7 +128,7 @@ impl Placement {
         let v1::NodeInfo { node_id, address } = request.node.unwrap_or_default();
         if node_id == 0 || address.is_empty() {
             let message = "the node needs an id above 0 and an address".to_owned();
-            return Err(errors::placement_refused("INVALID", message));
+            return Err(errors::placement_refused(reasons::INVALID, message));
         }
         let (cluster, is_placed, role) = self.replicas.read_meta(|meta| {
             let is_placed = |shard: u32| meta.placement().replicas(shard).is_some();
@@ -141,7 +144,7 @@ impl Placement {
                 "node {node_id} was removed, and its id cannot be used again: start it with \
                  another --node-id and a new directory as --data"
             );
-            return Err(errors::placement_refused("NODE_REMOVED", message));
+            return Err(errors::placement_refused(reasons::NODE_REMOVED, message));
         }
         let member = self.identify_new_member(node_id, &address, cluster.cluster_id).await?;
         let known =
@@ -199,7 +202,7 @@ impl Placement {
                  node add {node_id} {} --lost-disk`",
                 member.address
             );
-            return Err(errors::placement_refused("OTHER_DISK", message));
+            return Err(errors::placement_refused(reasons::OTHER_DISK, message));
         }
         if has_new_disk && self.statuses.poll_status(node_id).await.is_some() {
             let message = format!(
@@ -207,7 +210,7 @@ impl Placement {
                  not lost. If the node at {} is a new one, start it with another --node-id",
                 known.address, member.address
             );
-            return Err(errors::placement_refused("NOT_LOST", message));
+            return Err(errors::placement_refused(reasons::NOT_LOST, message));
         }
         // The old disk stays recorded until `ReadmitNode` replaces it.
         let address = member.address.clone();
@@ -223,7 +226,7 @@ impl Placement {
                     "shards of node {node_id} are moving: repeat the command when `switchboard \
                      shard list` shows no moves of them"
                 );
-                return Err(errors::placement_refused("MOVE_UNDER_WAY", message));
+                return Err(errors::placement_refused(reasons::MOVE_UNDER_WAY, message));
             }
             Reply::Done(status) => errors::check_applied(status)?,
             other => return Err(errors::internal(format!("unexpected reply: {other:?}"))),
@@ -242,7 +245,7 @@ impl Placement {
         self.check_member(node_id)?;
         if self.replicas.read_meta(|meta| meta.nodes().count()) == 1 {
             let message = format!("node {node_id} is the last one: all data would be lost");
-            return Err(errors::placement_refused("LAST_NODE", message));
+            return Err(errors::placement_refused(reasons::LAST_NODE, message));
         }
         let shards = self.replicas.read_meta(|meta| meta.placement().shards_on(node_id));
         if !shards.is_empty() {
@@ -251,7 +254,7 @@ impl Placement {
                  one: run `switchboard node drain {node_id}` first to move them to other nodes",
                 shards.len()
             );
-            return Err(errors::placement_refused("HAS_REPLICAS", message));
+            return Err(errors::placement_refused(reasons::HAS_REPLICAS, message));
         }
         self.controller.remove_node(node_id).await.map_err(errors::from_placement_error)
     }
@@ -268,7 +271,7 @@ impl Placement {
                 "node {leader} leads the meta group, and its release drains one node at a time: \
                  upgrade it, or drain the nodes one by one"
             );
-            return Err(errors::placement_refused("RELEASE_TOO_OLD", message));
+            return Err(errors::placement_refused(reasons::RELEASE_TOO_OLD, message));
         }
         self.request_change(Change::DrainNodes(request)).await
     }
@@ -282,7 +285,7 @@ impl Placement {
     ) -> Result<(), Status> {
         if nodes.is_empty() {
             let message = "`node_ids` is empty: name at least one node".to_owned();
-            return Err(errors::placement_refused("INVALID", message));
+            return Err(errors::placement_refused(reasons::INVALID, message));
         }
         nodes.iter().try_for_each(|node| self.check_member(*node))?;
         let changed = if undo {

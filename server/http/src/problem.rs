@@ -12,7 +12,7 @@ use axum::{
 use metrics::counter;
 use serde_json::{Value, json};
 use switchboard_api::{
-    limits as contract,
+    limits as contract, reasons,
     v1::{ItemStatus, write_values_response},
     validate::ValidationError,
 };
@@ -72,66 +72,66 @@ impl ProblemDetails {
 
     pub(crate) fn unknown_route() -> Self {
         let detail = "there is no such route: /v1/openapi.json describes all routes";
-        Self::new(StatusCode::NOT_FOUND, "UNKNOWN_ROUTE", detail)
+        Self::new(StatusCode::NOT_FOUND, reasons::UNKNOWN_ROUTE, detail)
     }
 
     pub(crate) fn method_not_allowed() -> Self {
         let detail = "the route has no such method: /v1/openapi.json describes all methods";
-        Self::new(StatusCode::METHOD_NOT_ALLOWED, "METHOD_NOT_ALLOWED", detail)
+        Self::new(StatusCode::METHOD_NOT_ALLOWED, reasons::METHOD_NOT_ALLOWED, detail)
     }
 
     pub(crate) fn missing_key() -> Self {
         let detail = "the header `Authorization: Bearer KEY` is missing: create a key with \
                       `switchboard key create`";
-        Self::new(StatusCode::UNAUTHORIZED, "UNAUTHENTICATED", detail)
+        Self::new(StatusCode::UNAUTHORIZED, reasons::UNAUTHENTICATED, detail)
     }
 
     pub(crate) fn wrong_key() -> Self {
         let detail = "the API key is unknown or revoked: `switchboard key list` shows all keys";
-        Self::new(StatusCode::UNAUTHORIZED, "UNAUTHENTICATED", detail)
+        Self::new(StatusCode::UNAUTHORIZED, reasons::UNAUTHENTICATED, detail)
     }
 
     pub(crate) fn unchecked_key() -> Self {
         let detail = "this node cannot check the API key now: try again, or ask another node";
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, "UNAVAILABLE", detail)
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, reasons::UNAVAILABLE, detail)
     }
 
     pub(crate) fn too_many_wrong_keys() -> Self {
         let detail = "too many requests with wrong API keys";
-        Self::new(StatusCode::TOO_MANY_REQUESTS, "TOO_MANY_WRONG_KEYS", detail)
+        Self::new(StatusCode::TOO_MANY_REQUESTS, reasons::TOO_MANY_WRONG_KEYS, detail)
     }
 
     pub(crate) fn missing_scope(scope: &str) -> Self {
         let detail = format!("the API key lacks the scope `{scope}`: use or create another key");
-        Self::new(StatusCode::FORBIDDEN, "MISSING_SCOPE", detail)
+        Self::new(StatusCode::FORBIDDEN, reasons::MISSING_SCOPE, detail)
     }
 
     /// A request without a key does not come from the console on the node's own machine.
     pub(crate) fn not_local(cause: &str) -> Self {
         let detail = format!("{cause}: use an API key");
-        Self::new(StatusCode::UNAUTHORIZED, "UNAUTHENTICATED", detail)
+        Self::new(StatusCode::UNAUTHORIZED, reasons::UNAUTHENTICATED, detail)
     }
 
     pub(crate) fn scope_needs_key(scope: &str) -> Self {
         let detail =
             format!("this cluster has certificates: use an API key with the scope `{scope}`");
-        Self::new(StatusCode::FORBIDDEN, "MISSING_SCOPE", detail)
+        Self::new(StatusCode::FORBIDDEN, reasons::MISSING_SCOPE, detail)
     }
 
     pub(crate) fn slow_body() -> Self {
         let seconds = limits::API_BODY_PAUSE_MAX.as_secs();
         let detail = format!("the body has paused for {seconds} s");
-        Self::new(StatusCode::REQUEST_TIMEOUT, "SLOW_BODY", detail)
+        Self::new(StatusCode::REQUEST_TIMEOUT, reasons::SLOW_BODY, detail)
     }
 
     pub(crate) fn incomplete_body() -> Self {
         let detail = "the body is incomplete";
-        Self::new(StatusCode::BAD_REQUEST, "INCOMPLETE_BODY", detail)
+        Self::new(StatusCode::BAD_REQUEST, reasons::INCOMPLETE_BODY, detail)
     }
 
     pub(crate) fn request_too_large(bytes_max: usize) -> Self {
         let detail = format!("the body has more than {bytes_max} bytes");
-        Self::new(StatusCode::PAYLOAD_TOO_LARGE, "REQUEST_TOO_LARGE", detail)
+        Self::new(StatusCode::PAYLOAD_TOO_LARGE, reasons::REQUEST_TOO_LARGE, detail)
     }
 
     /// The answer took too long. The request may have been carried out.
@@ -141,13 +141,17 @@ impl ProblemDetails {
             "no answer within {seconds} s: the request may have been carried out; a message can be \
              sent again with the same `id`"
         );
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, "OUTCOME_UNKNOWN", detail)
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, reasons::OUTCOME_UNKNOWN, detail)
     }
 
     // The content of the request
 
     pub(crate) fn invalid_json(error: &serde_json::Error) -> Self {
-        Self::new(StatusCode::BAD_REQUEST, "INVALID_JSON", format!("invalid JSON body: {error}"))
+        Self::new(
+            StatusCode::BAD_REQUEST,
+            reasons::INVALID_JSON,
+            format!("invalid JSON body: {error}"),
+        )
     }
 
     /// `place` is `query` or `body`.
@@ -156,29 +160,29 @@ impl ProblemDetails {
             "the {place} has `{name}`, which this route does not take there, or not twice: see \
              /v1/openapi.json. Nothing was changed"
         );
-        Self::new(StatusCode::BAD_REQUEST, "UNKNOWN_PARAMETER", detail)
+        Self::new(StatusCode::BAD_REQUEST, reasons::UNKNOWN_PARAMETER, detail)
     }
 
     pub(crate) fn uuid_in_use() -> Self {
         let detail = "a message with this `id` was stored before, and does not wait for this \
                       recipient. If it was for this recipient, it has arrived or expired. If it \
                       was for another, send this one with another `id`";
-        Self::new(StatusCode::CONFLICT, "ID_IN_USE", detail)
+        Self::new(StatusCode::CONFLICT, reasons::ID_IN_USE, detail)
     }
 
     pub(crate) fn invalid_base64(field: &str, error: &base64::DecodeError) -> Self {
         let detail = format!("`{field}` is not valid base64: {error}");
-        Self::new(StatusCode::BAD_REQUEST, "INVALID_BASE64", detail)
+        Self::new(StatusCode::BAD_REQUEST, reasons::INVALID_BASE64, detail)
     }
 
     pub(crate) fn both_fields(one: &str, other: &str) -> Self {
         let detail = format!("the request has both `{one}` and `{other}`: leave one out");
-        Self::new(StatusCode::BAD_REQUEST, "AMBIGUOUS_FIELDS", detail)
+        Self::new(StatusCode::BAD_REQUEST, reasons::AMBIGUOUS_FIELDS, detail)
     }
 
     pub(crate) fn missing_field(one: &str, other: &str) -> Self {
         let detail = format!("the request has neither `{one}` nor `{other}`: set one of them");
-        Self::new(StatusCode::BAD_REQUEST, "MISSING_FIELD", detail)
+        Self::new(StatusCode::BAD_REQUEST, reasons::MISSING_FIELD, detail)
     }
 
     pub(crate) fn invalid(fault: &ValidationError) -> Self {
@@ -191,48 +195,52 @@ impl ProblemDetails {
 
     pub(crate) fn invalid_device() -> Self {
         let detail = "invalid `device` in the path: use a number from 1 to 65535";
-        Self::new(StatusCode::BAD_REQUEST, "DEVICE_RANGE", detail)
+        Self::new(StatusCode::BAD_REQUEST, reasons::DEVICE_RANGE, detail)
     }
 
     pub(crate) fn invalid_report_id() -> Self {
         let detail = "invalid `id` in the path: use the UUID of a report";
-        Self::new(StatusCode::BAD_REQUEST, "INVALID", detail)
+        Self::new(StatusCode::BAD_REQUEST, reasons::INVALID, detail)
     }
 
     pub(crate) fn invalid_cursor() -> Self {
         let detail = "invalid query: use only `cursor`, with `next_cursor` of the previous page";
-        Self::new(StatusCode::BAD_REQUEST, "INVALID_CURSOR", detail)
+        Self::new(StatusCode::BAD_REQUEST, reasons::INVALID_CURSOR, detail)
     }
 
     pub(crate) fn invalid_version() -> Self {
         let detail = "invalid `if_version`: use the `version` of a value, or \"0\" for none";
-        Self::new(StatusCode::BAD_REQUEST, "INVALID_VERSION", detail)
+        Self::new(StatusCode::BAD_REQUEST, reasons::INVALID_VERSION, detail)
     }
 
     /// The key has no value.
     pub fn no_value() -> Self {
-        Self::new(StatusCode::NOT_FOUND, "NOT_FOUND", "the key has no value, or it has expired")
+        Self::new(
+            StatusCode::NOT_FOUND,
+            reasons::NOT_FOUND,
+            "the key has no value, or it has expired",
+        )
     }
 
     pub(crate) fn from_write(result: &write_values_response::Result) -> Option<Self> {
         let (status, reason) = match result.status() {
             ItemStatus::Ok => (StatusCode::CONFLICT, result.outcome().as_str_name()),
-            ItemStatus::Overloaded => (StatusCode::TOO_MANY_REQUESTS, "OVERLOADED"),
-            _ => (StatusCode::SERVICE_UNAVAILABLE, "OUTCOME_UNKNOWN"),
+            ItemStatus::Overloaded => (StatusCode::TOO_MANY_REQUESTS, reasons::OVERLOADED),
+            _ => (StatusCode::SERVICE_UNAVAILABLE, reasons::OUTCOME_UNKNOWN),
         };
         Some(Self::new(status, reason, result.refusal()?))
     }
 
     pub(crate) fn too_many_pairs(count: usize) -> Self {
         let detail = format!("`pairs` has {count} items: send at most {}", limits::API_PAIRS_MAX);
-        Self::new(StatusCode::BAD_REQUEST, "TOO_MANY_PAIRS", detail)
+        Self::new(StatusCode::BAD_REQUEST, reasons::TOO_MANY_PAIRS, detail)
     }
 
     pub(crate) fn from_access_status(status: ItemStatus) -> Self {
         match status {
             ItemStatus::TooLarge => {
                 let detail = "the access list is full: remove entries";
-                Self::new(StatusCode::CONFLICT, "ACCESS_LIST_FULL", detail)
+                Self::new(StatusCode::CONFLICT, reasons::ACCESS_LIST_FULL, detail)
             }
             ItemStatus::Unavailable => {
                 let detail = "the user's shard or gateway has not confirmed the change: try again";
@@ -246,13 +254,13 @@ impl ProblemDetails {
     pub(crate) fn still_connected() -> Self {
         let detail = "the login tokens are revoked, but a gateway has not closed all connections \
                       yet: the store continues to close them";
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, "STILL_CONNECTED", detail)
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, reasons::STILL_CONNECTED, detail)
     }
 
     /// The id of a plan differs from that of the plan that the node makes now.
     pub fn outdated_plan() -> Self {
         let detail = "the cluster has changed since the plan was made: make a new plan";
-        Self::new(StatusCode::CONFLICT, "PLAN_OUTDATED", detail)
+        Self::new(StatusCode::CONFLICT, reasons::PLAN_OUTDATED, detail)
     }
 
     /// A message or another item was not processed.
@@ -299,7 +307,7 @@ impl From<Status> for ProblemDetails {
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
         let details = status.get_error_details();
-        let reason = details.error_info().map_or("INTERNAL", |info| info.reason.as_str());
+        let reason = details.error_info().map_or(reasons::INTERNAL, |info| info.reason.as_str());
         let problem = Self::new(code, reason, status.message());
         match details.retry_info().and_then(|info| info.retry_delay) {
             Some(wait) => problem.retry_after(wait),

@@ -8,6 +8,7 @@
 use std::{collections::HashMap, time::Duration};
 
 use switchboard_api::{
+    reasons,
     v1::{ForwardedError, ItemStatus},
     validate::ValidationError,
 };
@@ -59,7 +60,7 @@ pub(crate) fn request_too_large() -> Status {
         "the request is too large: the limit is {} bytes",
         switchboard_api::limits::REQUEST_BYTES_MAX
     );
-    status(Code::InvalidArgument, "REQUEST_TOO_LARGE", message, None)
+    status(Code::InvalidArgument, reasons::REQUEST_TOO_LARGE, message, None)
 }
 
 /// Another cell has forwarded a request that is not about a user or a shard.
@@ -79,7 +80,7 @@ pub(crate) fn watch_memory_full(bytes_max: u64) -> Status {
 }
 
 fn too_many_watches(message: String) -> Status {
-    status(Code::ResourceExhausted, "TOO_MANY_WATCHES", message, Some(RETRY_AFTER))
+    status(Code::ResourceExhausted, reasons::TOO_MANY_WATCHES, message, Some(RETRY_AFTER))
 }
 
 // The state of this node
@@ -87,47 +88,56 @@ fn too_many_watches(message: String) -> Status {
 /// The node is stopping.
 pub fn shutting_down() -> Status {
     let message = "the store is shutting down: try again".to_owned();
-    status(Code::Unavailable, "STOPPING", message, Some(RETRY_AFTER))
+    status(Code::Unavailable, reasons::STOPPING, message, Some(RETRY_AFTER))
 }
 
 /// The node does not belong to a cluster.
 pub fn not_initialized() -> Status {
     let message = "this node does not belong to a cluster yet: create one with `switchboard \
                    cluster init`, or start the node with --single";
-    status(Code::Unavailable, "NOT_INITIALIZED", message.to_owned(), Some(RETRY_AFTER))
+    status(Code::Unavailable, reasons::NOT_INITIALIZED, message.to_owned(), Some(RETRY_AFTER))
 }
 
 /// A precondition of the request is not met yet, but soon will be.
 pub fn not_yet(condition: &str) -> Status {
-    status(Code::Unavailable, "NOT_YET", format!("{condition}: try again"), Some(RETRY_AFTER))
+    status(
+        Code::Unavailable,
+        reasons::NOT_YET,
+        format!("{condition}: try again"),
+        Some(RETRY_AFTER),
+    )
 }
 
 /// A bug, such as a task that panicked.
 pub fn internal(message: String) -> Status {
     tracing::error!(%message, "internal error");
-    status(Code::Internal, "INTERNAL", message, None)
+    status(Code::Internal, reasons::INTERNAL, message, None)
 }
 
 // Proposals and reads
 
 pub(crate) fn overloaded(error: Overloaded) -> Status {
     let retry_after = Some(error.retry_after);
-    status(Code::ResourceExhausted, "OVERLOADED", error.to_string(), retry_after)
+    status(Code::ResourceExhausted, reasons::OVERLOADED, error.to_string(), retry_after)
 }
 
 pub(crate) fn from_propose_error(error: &ProposeError) -> Status {
     let message = error.to_string();
     match error {
         ProposeError::NotLeader { .. } => {
-            status(Code::Unavailable, "NOT_LEADER", message, Some(RETRY_AFTER))
+            status(Code::Unavailable, reasons::NOT_LEADER, message, Some(RETRY_AFTER))
         }
         // No retry info, because the command may still be applied.
-        ProposeError::OutcomeUnknown => status(Code::Unavailable, "OUTCOME_UNKNOWN", message, None),
+        ProposeError::OutcomeUnknown => {
+            status(Code::Unavailable, reasons::OUTCOME_UNKNOWN, message, None)
+        }
         ProposeError::Stopped => shutting_down(),
         ProposeError::Refused { status: CommandStatus::TooLarge, .. } => {
-            status(Code::InvalidArgument, "TOO_LARGE", message, None)
+            status(Code::InvalidArgument, reasons::TOO_LARGE, message, None)
         }
-        ProposeError::Refused { .. } => status(Code::InvalidArgument, "INVALID", message, None),
+        ProposeError::Refused { .. } => {
+            status(Code::InvalidArgument, reasons::INVALID, message, None)
+        }
     }
 }
 
@@ -136,10 +146,10 @@ pub fn from_barrier_error(error: &BarrierError) -> Status {
     let message = error.to_string();
     match error {
         BarrierError::NotLeader { .. } => {
-            status(Code::Unavailable, "NOT_LEADER", message, Some(RETRY_AFTER))
+            status(Code::Unavailable, reasons::NOT_LEADER, message, Some(RETRY_AFTER))
         }
         BarrierError::NoQuorum => {
-            status(Code::Unavailable, "NO_QUORUM", message, Some(RETRY_AFTER))
+            status(Code::Unavailable, reasons::NO_QUORUM, message, Some(RETRY_AFTER))
         }
         BarrierError::Stopped => shutting_down(),
     }
@@ -152,20 +162,20 @@ pub fn format_too_old(call: &str, feature: FormatFeature) -> Status {
         "{call} needs storage format {needed}: run `switchboard cluster upgrade` once every node has \
          this release"
     );
-    status(Code::FailedPrecondition, "FORMAT_TOO_OLD", message, None)
+    status(Code::FailedPrecondition, reasons::FORMAT_TOO_OLD, message, None)
 }
 
 pub(crate) fn format_not_raised() -> Status {
     let message = "the new cluster does not have its storage format yet: try again. If this lasts, \
                    run `switchboard cluster upgrade`";
-    status(Code::Unavailable, "NOT_YET", message.to_owned(), Some(RETRY_AFTER))
+    status(Code::Unavailable, reasons::NOT_YET, message.to_owned(), Some(RETRY_AFTER))
 }
 
 /// The leader of a shard runs a release that lacks `call`.
 pub(crate) fn leader_too_old(call: &str) -> Status {
     let message =
         format!("{call} needs a newer release on the leader of each shard: upgrade all nodes");
-    status(Code::FailedPrecondition, "RELEASE_TOO_OLD", message, None)
+    status(Code::FailedPrecondition, reasons::RELEASE_TOO_OLD, message, None)
 }
 
 /// Converts the engine's status for a single-command call into an error, if the command was
@@ -175,32 +185,36 @@ pub fn check_applied(applied: CommandStatus) -> Result<(), Status> {
         CommandStatus::Ok | CommandStatus::Duplicate => return Ok(()),
         CommandStatus::UnknownGateway => (
             Code::NotFound,
-            "UNKNOWN_GATEWAY",
+            reasons::UNKNOWN_GATEWAY,
             "no live process has this id and incarnation: register again",
         ),
         CommandStatus::Fenced => (
             Code::FailedPrecondition,
-            "FENCED",
+            reasons::FENCED,
             "a newer change has replaced the state that this request is for: look at the current \
              state first",
         ),
         CommandStatus::MailboxFull => {
-            (Code::ResourceExhausted, "MAILBOX_FULL", "the mailbox is full")
+            (Code::ResourceExhausted, reasons::MAILBOX_FULL, "the mailbox is full")
         }
         CommandStatus::TooLarge => {
-            (Code::InvalidArgument, "TOO_LARGE", "the request exceeds a limit")
+            (Code::InvalidArgument, reasons::TOO_LARGE, "the request exceeds a limit")
         }
-        CommandStatus::Invalid => {
-            (Code::InvalidArgument, "INVALID", "the request is not possible in the current state")
-        }
-        CommandStatus::Overloaded => {
-            (Code::ResourceExhausted, "OVERLOADED", "the store is overloaded: try again later")
-        }
+        CommandStatus::Invalid => (
+            Code::InvalidArgument,
+            reasons::INVALID,
+            "the request is not possible in the current state",
+        ),
+        CommandStatus::Overloaded => (
+            Code::ResourceExhausted,
+            reasons::OVERLOADED,
+            "the store is overloaded: try again later",
+        ),
         CommandStatus::Unavailable => {
             let message = "the request cannot be carried out now: try again later";
             return Err(status(
                 Code::Unavailable,
-                "UNAVAILABLE",
+                reasons::UNAVAILABLE,
                 message.to_owned(),
                 Some(RETRY_AFTER),
             ));
@@ -213,7 +227,7 @@ pub fn check_applied(applied: CommandStatus) -> Result<(), Status> {
 
 pub fn watch_interrupted() -> Status {
     let message = "the watch or a replica has fallen behind, so events are missing: watch again";
-    status(Code::Unavailable, "WATCH_INTERRUPTED", message.to_owned(), Some(RETRY_AFTER))
+    status(Code::Unavailable, reasons::WATCH_INTERRUPTED, message.to_owned(), Some(RETRY_AFTER))
 }
 
 // Items of a batch
@@ -238,19 +252,19 @@ pub fn item_status(applied: CommandStatus) -> ItemStatus {
 /// The shard has no known leader, or this node got a request that only the leader can answer.
 pub fn no_leader(shard: u32) -> Status {
     let message = format!("this node knows no leader of shard {shard}");
-    status(Code::Unavailable, "NOT_LEADER", message, Some(RETRY_AFTER))
+    status(Code::Unavailable, reasons::NOT_LEADER, message, Some(RETRY_AFTER))
 }
 
 /// A call was held in vain. It had no effect.
 pub fn no_leader_in_time() -> Status {
     let message = "the shard has no leader: see `switchboard cluster status`".to_owned();
-    status(Code::Unavailable, "NOT_LEADER", message, Some(RETRY_AFTER))
+    status(Code::Unavailable, reasons::NOT_LEADER, message, Some(RETRY_AFTER))
 }
 
 /// A leader has got a call, and may have carried it out.
 pub fn leader_silent() -> Status {
     let message = "no leader has answered: the call may have taken effect".to_owned();
-    status(Code::Unavailable, "OUTCOME_UNKNOWN", message, None)
+    status(Code::Unavailable, reasons::OUTCOME_UNKNOWN, message, None)
 }
 
 pub fn wrong_answer() -> Status {
@@ -263,13 +277,18 @@ pub(crate) fn peer_unreachable(node: u64) -> Status {
         "node {node}, which must answer this request, is unreachable: see `switchboard cluster \
          status`"
     );
-    status(Code::Unavailable, "NODE_UNREACHABLE", message, Some(RETRY_AFTER))
+    status(Code::Unavailable, reasons::NODE_UNREACHABLE, message, Some(RETRY_AFTER))
 }
 
 const UNKNOWN_PEER_CALL: &str = "the node that must answer does not know this request: upgrade it";
 
 pub(crate) fn unknown_peer_call() -> Status {
-    status(Code::Unavailable, "NODE_UNREACHABLE", UNKNOWN_PEER_CALL.to_owned(), Some(RETRY_AFTER))
+    status(
+        Code::Unavailable,
+        reasons::NODE_UNREACHABLE,
+        UNKNOWN_PEER_CALL.to_owned(),
+        Some(RETRY_AFTER),
+    )
 }
 
 pub fn is_unknown_peer_call(status: &Status) -> bool {
@@ -280,7 +299,7 @@ pub fn is_unknown_peer_call(status: &Status) -> bool {
 /// have been carried out.
 pub(crate) fn peer_lost(node: u64) -> Status {
     let message = format!("node {node} did not answer a forwarded request");
-    status(Code::Unavailable, "OUTCOME_UNKNOWN", message, None)
+    status(Code::Unavailable, reasons::OUTCOME_UNKNOWN, message, None)
 }
 
 /// Converts the error that another node returned for a forwarded request.
@@ -295,7 +314,7 @@ pub fn from_handshake_error(reason: &str, error: &dyn std::error::Error) -> Stat
 
 /// A message from another node cannot be used.
 pub fn invalid_peer_message(error: &dyn std::error::Error) -> Status {
-    status(Code::InvalidArgument, "INVALID", error.to_string(), None)
+    status(Code::InvalidArgument, reasons::INVALID, error.to_string(), None)
 }
 
 // Placement
@@ -308,7 +327,7 @@ pub fn placement_refused(reason: &str, message: String) -> Status {
 /// The request must wait for the end of a split.
 pub fn split_under_way() -> Status {
     let message = "shards are being split: try again when `switchboard shard split` has ended";
-    placement_refused("SPLIT_UNDER_WAY", message.to_owned())
+    placement_refused(reasons::SPLIT_UNDER_WAY, message.to_owned())
 }
 
 /// The shard was split or moved during the request, which had no effect.
@@ -318,7 +337,7 @@ pub(crate) fn shard_was_split() -> Status {
 
 /// The cluster has no shard with this number.
 pub fn unknown_shard(shard: u32) -> Status {
-    status(Code::NotFound, "UNKNOWN_SHARD", format!("there is no shard {shard}"), None)
+    status(Code::NotFound, reasons::UNKNOWN_SHARD, format!("there is no shard {shard}"), None)
 }
 
 // Cells
@@ -328,18 +347,18 @@ pub(crate) fn cell_unreachable(name: &str) -> Status {
     let message = format!(
         "cell {name}, which must answer this request, is unreachable: see `switchboard cell list`"
     );
-    status(Code::Unavailable, "CELL_UNREACHABLE", message, Some(RETRY_AFTER))
+    status(Code::Unavailable, reasons::CELL_UNREACHABLE, message, Some(RETRY_AFTER))
 }
 
 /// A request was forwarded to another cell, but no answer arrived. It may have been carried out.
 pub(crate) fn cell_lost() -> Status {
     let message = "another cell did not answer a forwarded request".to_owned();
-    status(Code::Unavailable, "OUTCOME_UNKNOWN", message, None)
+    status(Code::Unavailable, reasons::OUTCOME_UNKNOWN, message, None)
 }
 
 pub(crate) fn shard_of_other_cell(shard: u32) -> Status {
     placement_refused(
-        "OTHER_CELL",
+        reasons::OTHER_CELL,
         format!("this cell does not serve shard {shard}: see `switchboard cell list`"),
     )
 }
@@ -347,12 +366,12 @@ pub(crate) fn shard_of_other_cell(shard: u32) -> Status {
 /// The request must wait until a shard has moved between cells.
 pub fn cell_busy() -> Status {
     let message = "a shard is moving between cells: see `switchboard cell list`";
-    placement_refused("CELL_BUSY", message.to_owned())
+    placement_refused(reasons::CELL_BUSY, message.to_owned())
 }
 
 // Replicas
 
 pub(crate) fn no_replica(node: u64, group: u32) -> Status {
     let message = format!("node {node} has no replica of group {group}: ask a node that has one");
-    status(Code::FailedPrecondition, "NO_REPLICA", message, None)
+    status(Code::FailedPrecondition, reasons::NO_REPLICA, message, None)
 }

@@ -11,7 +11,10 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use switchboard_api::v1::{enqueue_request::Item, enqueue_response::Result as ItemResult};
+use switchboard_api::{
+    reasons,
+    v1::{enqueue_request::Item, enqueue_response::Result as ItemResult},
+};
 use switchboard_engine::{DeviceId, DirectoryError};
 use tokio::{sync::oneshot, time::Instant};
 
@@ -83,7 +86,7 @@ impl ConversationQueues {
         let mut unsent = self.unsent.lock();
         if unsent.waiting_bytes >= UNSENT_BYTES_MAX {
             let reason = format!("{UNSENT_BYTES_MAX} bytes of this client's messages wait already");
-            return Err(error::retryable("OVERLOADED", reason));
+            return Err(error::retryable(reasons::OVERLOADED, reason));
         }
         unsent.waiting_bytes += EnqueueCall::item_bytes(&message.item);
         if let Some(queue) = unsent.by_conversation.get_mut(&conversation) {

@@ -5,7 +5,7 @@ mod registration_task;
 use std::sync::Arc;
 
 use switchboard_api::{
-    NO_ADDRESS,
+    NO_ADDRESS, reasons,
     v1::{ItemStatus, claim_request, claim_response, register_request::Kind, release_request},
 };
 use switchboard_engine::{
@@ -133,7 +133,7 @@ fn decode_tab_refusal(refusal: claim_response::TabRefusal) -> Result<ClaimResult
         Encoded::TooManyDevices => Ok(ClaimResult::NoTab(TabRefusal::TooManyDevices)),
         // A node of release 0.7.0 gives no reason.
         Encoded::ClusterUpgradeNeeded | Encoded::Unspecified => Err(DirectoryError::Rejected {
-            reason: "FORMAT_TOO_OLD".to_owned(),
+            reason: reasons::FORMAT_TOO_OLD.to_owned(),
             message: "a shared connection needs storage format 10: upgrade all nodes, and run \
                       `switchboard cluster upgrade`"
                 .to_owned(),
@@ -142,7 +142,7 @@ fn decode_tab_refusal(refusal: claim_response::TabRefusal) -> Result<ClaimResult
 }
 
 fn no_lease() -> Error {
-    error::retryable("UNKNOWN_GATEWAY", "the gateway has no lease".to_owned())
+    error::retryable(reasons::UNKNOWN_GATEWAY, "the gateway has no lease".to_owned())
 }
 
 impl GatewayBackend for RemoteGateway {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use switchboard_api::reasons;
 use switchboard_api::v1::{
     self,
     cell_status::State,
@@ -200,7 +201,7 @@ fn check_urls(settings: &Settings) -> Result<Vec<String>, Status> {
     let url = url.escape_debug().to_string();
     let schemes = URL_SCHEMES.join(", ");
     Err(errors::placement_refused(
-        "INVALID",
+        reasons::INVALID,
         format!("invalid device URL `{url:.300}`: must be an address after one of {schemes}"),
     ))
 }

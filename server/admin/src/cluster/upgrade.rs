@@ -7,7 +7,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use switchboard_api::v1::{self, StatusResponse};
+use switchboard_api::{
+    reasons,
+    v1::{self, StatusResponse},
+};
 use switchboard_engine::{Command, FORMAT_OLDEST, Formats, RaiseFormat};
 use switchboard_node::{Forwarder, Replicas, reported_formats};
 use switchboard_raft::NodeId;
@@ -181,9 +184,9 @@ fn choose_format(active: u32, requested: u32, nodes: &[MemberStatus]) -> Result<
 
 fn from_upgrade_error(error: &UpgradeError) -> Status {
     let (code, reason) = match error {
-        UpgradeError::Unresponsive { .. } => (Code::Unavailable, "NODE_UNREACHABLE"),
-        UpgradeError::Unreadable { .. } => (Code::FailedPrecondition, "FORMAT_NOT_READ"),
-        UpgradeError::Lower { .. } => (Code::FailedPrecondition, "FORMAT_DOWN"),
+        UpgradeError::Unresponsive { .. } => (Code::Unavailable, reasons::NODE_UNREACHABLE),
+        UpgradeError::Unreadable { .. } => (Code::FailedPrecondition, reasons::FORMAT_NOT_READ),
+        UpgradeError::Lower { .. } => (Code::FailedPrecondition, reasons::FORMAT_DOWN),
     };
     errors::status(code, reason, error.to_string(), None)
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use switchboard_api::v1;
+use switchboard_api::{reasons, v1};
 use switchboard_controller::{
     MoveStepReport, PlacementView, RebalancePlan, SplitAdvice, checks, plan_rebalance,
 };
@@ -44,9 +44,12 @@ impl Placement {
             Reply::Done(CommandStatus::Fenced) => Err(errors::outdated_plan(placement_version)),
             Reply::Done(CommandStatus::Duplicate) => {
                 let message = "one of the shards is already moving: see `switchboard shard list`";
-                Err(errors::placement_refused("MOVE_UNDER_WAY", message.to_owned()))
+                Err(errors::placement_refused(reasons::MOVE_UNDER_WAY, message.to_owned()))
             }
-            _ => Err(errors::placement_refused("INVALID", "the moves are not possible".to_owned())),
+            _ => Err(errors::placement_refused(
+                reasons::INVALID,
+                "the moves are not possible".to_owned(),
+            )),
         }
     }
 
@@ -83,11 +86,11 @@ impl Placement {
                     "node {from} has no replica of shard {shard}: its replicas are on nodes \
                      {replicas:?}"
                 );
-                return Err(errors::placement_refused("NO_REPLICA", message));
+                return Err(errors::placement_refused(reasons::NO_REPLICA, message));
             }
             if to != 0 && replicas.contains(&to) {
                 let message = format!("node {to} already has a replica of shard {shard}");
-                return Err(errors::placement_refused("HAS_REPLICA", message));
+                return Err(errors::placement_refused(reasons::HAS_REPLICA, message));
             }
             if to != 0 && !meta.nodes().any(|node| node.node_id == to) {
                 return Err(errors::unknown_node(to));
@@ -97,7 +100,7 @@ impl Placement {
                     "the replica on node {from} is the last one of shard {shard}: its data would \
                      be lost"
                 );
-                return Err(errors::placement_refused("LAST_REPLICA", message));
+                return Err(errors::placement_refused(reasons::LAST_REPLICA, message));
             }
             Ok(())
         })

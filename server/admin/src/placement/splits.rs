@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use switchboard_api::{
     limits::SHARDS_DEFAULT,
+    reasons,
     v1::{self, change_placement_request::Change},
 };
 use switchboard_controller::checks;
@@ -33,14 +34,14 @@ impl Placement {
             let message = format!(
                 "invalid shard count {to}: must be a power of two from {shards} to {SHARDS_MAX}"
             );
-            return Err(errors::placement_refused("SHARD_COUNT", message));
+            return Err(errors::placement_refused(reasons::SHARD_COUNT, message));
         }
         if self.replicas.active_split().is_none()
             && !self.replicas.read_meta(MetaState::is_placement_settled)
         {
             let message = "replicas are being moved or rebuilt: wait until `switchboard shard list` \
                            shows no move";
-            return Err(errors::placement_refused("MOVE_UNDER_WAY", message.to_owned()));
+            return Err(errors::placement_refused(reasons::MOVE_UNDER_WAY, message.to_owned()));
         }
         if self.replicas.active_split().is_none() {
             self.replicas.check_no_hand_over()?;
@@ -62,7 +63,7 @@ impl Placement {
                  {divided_count} would no longer be atomic: give their keys a common {{tag}}, or use \
                  `switchboard shard split --force`"
             );
-            return Err(errors::placement_refused("STEPS_NEED_ONE_SHARD", message));
+            return Err(errors::placement_refused(reasons::STEPS_NEED_ONE_SHARD, message));
         }
         self.replicas.change_meta(Command::Split(SplitCommand::Begin(to))).await
     }

@@ -2,6 +2,7 @@
 
 use std::io::{IsTerminal as _, Write as _};
 
+use switchboard_api::reasons;
 use switchboard_output::{CommandError, ErrorContext};
 use switchboard_process::telemetry;
 use switchboard_sdk::Error;
@@ -24,7 +25,9 @@ pub(super) async fn begin_move<T, F: Future<Output = Result<T, Error>>>(
     let mut refuse_split = true;
     loop {
         match call(refuse_split).await {
-            Err(Error::Rejected { reason, message }) if reason == "NEEDS_SPLIT" && refuse_split => {
+            Err(Error::Rejected { reason, message })
+                if reason == reasons::NEEDS_SPLIT && refuse_split =>
+            {
                 telemetry::print(&message);
                 if std::io::stdin().is_terminal() && !ask_yes_or_no("Split?").unwrap_or(false) {
                     let message = "the split was declined, so nothing has changed".to_owned();
@@ -32,7 +35,7 @@ pub(super) async fn begin_move<T, F: Future<Output = Result<T, Error>>>(
                 }
                 refuse_split = false;
             }
-            Err(Error::Retryable { reason, .. }) if reason == "SPLITTING_FIRST" => {}
+            Err(Error::Retryable { reason, .. }) if reason == reasons::SPLITTING_FIRST => {}
             result => return result,
         }
     }

@@ -4,6 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use switchboard_api::reasons;
 use switchboard_api::v1::{
     DeviceRef, FetchRequest, ItemStatus, Read, ack_request, claim_response, locate_response,
     release_request,
@@ -195,7 +196,7 @@ impl StoreRequests {
 /// Whether the store lacks the call, because it runs an older release or writes an older format.
 pub(crate) fn needs_upgrade(error: &Error) -> bool {
     let Error::Rejected { reason, .. } = error else { return false };
-    matches!(&reason[..], "FORMAT_TOO_OLD" | "UNIMPLEMENTED")
+    matches!(&reason[..], reasons::FORMAT_TOO_OLD | "UNIMPLEMENTED")
 }
 
 fn failed_claim(status: ItemStatus) -> claim_response::Result {

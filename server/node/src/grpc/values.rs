@@ -4,6 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, future::BoxFuture};
+use switchboard_api::reasons;
 use switchboard_api::v1::{
     self, ItemStatus, get_values_response, value_write::Operation, write_values_response,
 };
@@ -332,17 +333,19 @@ impl From<ValueCallError> for Status {
     fn from(error: ValueCallError) -> Self {
         let (code, reason, retry_after) = match error {
             ValueCallError::Refused(refusal) => return refusal.0,
-            ValueCallError::NoLeader => (Code::Unavailable, "UNAVAILABLE", Some(RETRY_AFTER)),
-            ValueCallError::OutcomeUnknown => (Code::Unavailable, "OUTCOME_UNKNOWN", None),
+            ValueCallError::NoLeader => {
+                (Code::Unavailable, reasons::UNAVAILABLE, Some(RETRY_AFTER))
+            }
+            ValueCallError::OutcomeUnknown => (Code::Unavailable, reasons::OUTCOME_UNKNOWN, None),
             ValueCallError::Overloaded => {
-                (Code::ResourceExhausted, "OVERLOADED", Some(RETRY_AFTER))
+                (Code::ResourceExhausted, reasons::OVERLOADED, Some(RETRY_AFTER))
             }
             ValueCallError::TooLarge | ValueCallError::ResponseFull => {
-                (Code::InvalidArgument, "TOO_LARGE", None)
+                (Code::InvalidArgument, reasons::TOO_LARGE, None)
             }
-            ValueCallError::Invalid => (Code::InvalidArgument, "INVALID", None),
-            ValueCallError::TooLong(_) => (Code::InvalidArgument, "TEXT_LENGTH", None),
-            ValueCallError::Unreadable(_) => (Code::DataLoss, "UNREADABLE", None),
+            ValueCallError::Invalid => (Code::InvalidArgument, reasons::INVALID, None),
+            ValueCallError::TooLong(_) => (Code::InvalidArgument, reasons::TEXT_LENGTH, None),
+            ValueCallError::Unreadable(_) => (Code::DataLoss, reasons::UNREADABLE, None),
         };
         errors::status(code, reason, error.to_string(), retry_after)
     }

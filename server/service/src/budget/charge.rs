@@ -6,6 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use switchboard_api::reasons;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
@@ -23,7 +24,7 @@ pub struct BudgetFull;
 impl From<BudgetFull> for Status {
     fn from(error: BudgetFull) -> Self {
         let mut details =
-            ErrorDetails::with_error_info("OVERLOADED", "switchboard", HashMap::new());
+            ErrorDetails::with_error_info(reasons::OVERLOADED, "switchboard", HashMap::new());
         details.set_retry_info(Some(BUDGET_RETRY_AFTER));
         Self::with_error_details(Code::ResourceExhausted, error.to_string(), details)
     }

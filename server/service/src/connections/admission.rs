@@ -8,6 +8,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use switchboard_api::reasons;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
@@ -157,8 +158,11 @@ impl SpareSlot {
             "the {name} port of this server has too many connections: use a connection for many \
              calls, or try another server"
         );
-        let mut details =
-            ErrorDetails::with_error_info("TOO_MANY_CONNECTIONS", "switchboard", HashMap::new());
+        let mut details = ErrorDetails::with_error_info(
+            reasons::TOO_MANY_CONNECTIONS,
+            "switchboard",
+            HashMap::new(),
+        );
         details.set_retry_info(Some(FULL_PORT_RETRY_AFTER));
         Status::with_error_details(Code::Unavailable, message, details)
     }

@@ -4,6 +4,7 @@ use std::{collections::HashMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use switchboard_api::{
     limits::WATCHES_PER_CONNECTION_MAX,
+    reasons,
     rpc::{HOLD_MS_HEADER, WAITED_MS_HEADER},
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -76,7 +77,8 @@ fn read_milliseconds(headers: &HeaderMap, name: &str) -> Result<Option<Duration>
     let Some(value) = headers.get(name) else { return Ok(None) };
     let Some(ms) = value.to_str().ok().and_then(|text| text.parse::<u32>().ok()) else {
         let message = format!("invalid `{name}` {value:?}: expected milliseconds, below 2^32");
-        let details = ErrorDetails::with_error_info("INVALID", "switchboard", HashMap::new());
+        let details =
+            ErrorDetails::with_error_info(reasons::INVALID, "switchboard", HashMap::new());
         return Err(Status::with_error_details(Code::InvalidArgument, message, details));
     };
     Ok(Some(Duration::from_millis(ms.into())))
@@ -205,8 +207,11 @@ fn refusal_status(call: &str, roles: &[CertificateRole], caller: &ProcessCertifi
     let name = printable_line(&caller.name);
     let message =
         format!("{call} needs the role {needed}, but the certificate of `{name}` has {role}");
-    let reason =
-        if roles == [CertificateRole::Operator] { "OPERATORS_ONLY" } else { "ROLE_NOT_PERMITTED" };
+    let reason = if roles == [CertificateRole::Operator] {
+        reasons::OPERATORS_ONLY
+    } else {
+        reasons::ROLE_NOT_PERMITTED
+    };
     let details = ErrorDetails::with_error_info(reason, "switchboard", HashMap::new());
     Status::with_error_details(Code::PermissionDenied, message, details)
 }

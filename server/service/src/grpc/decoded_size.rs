@@ -13,7 +13,7 @@ use prost_types::{
     DescriptorProto, FieldDescriptorProto, FileDescriptorSet,
     field_descriptor_proto::{Label, Type},
 };
-use switchboard_api::{FILE_DESCRIPTOR_SET, limits::ITEMS_PER_BATCH_MAX};
+use switchboard_api::{FILE_DESCRIPTOR_SET, limits::ITEMS_PER_BATCH_MAX, reasons};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
@@ -49,7 +49,8 @@ pub(super) fn check_items(path: &str, encoded: &[u8]) -> Result<usize, Status> {
         "the request has {} entries in its lists: a batch has at most {ITEMS_PER_BATCH_MAX} items",
         total.items
     );
-    let details = ErrorDetails::with_error_info("TOO_MANY_ITEMS", "switchboard", HashMap::new());
+    let details =
+        ErrorDetails::with_error_info(reasons::TOO_MANY_ITEMS, "switchboard", HashMap::new());
     Err(Status::with_error_details(Code::InvalidArgument, message, details))
 }
 

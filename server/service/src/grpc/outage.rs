@@ -11,6 +11,7 @@ use futures::{
     FutureExt as _, StreamExt as _,
     stream::{self, BoxStream},
 };
+use switchboard_api::reasons;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status, codegen::Poll};
 use tonic_types::{ErrorDetails, StatusExt as _};
@@ -115,7 +116,7 @@ impl ClientConnection {
 #[must_use]
 pub fn out_of_service(reason: &str, retry_after: Option<Duration>) -> Status {
     let mut details =
-        ErrorDetails::with_error_info("OUT_OF_SERVICE", "switchboard", HashMap::new());
+        ErrorDetails::with_error_info(reasons::OUT_OF_SERVICE, "switchboard", HashMap::new());
     let mut message = format!("this node is out of service, because {reason}: ask another node");
     if retry_after.is_some() {
         details.set_retry_info(retry_after);

@@ -15,6 +15,7 @@ use switchboard_admin::{
     Admin, errors, replica_move,
     view::{ClusterView, ShardView},
 };
+use switchboard_api::reasons;
 use switchboard_api::v1::{
     self, ApplyPlanRequest, BeginSplitRequest, change_placement_request::Change,
 };
@@ -142,7 +143,7 @@ impl ActionPlan {
 }
 
 fn nothing_to_do(reason: String) -> Status {
-    errors::placement_refused("NOTHING_TO_DO", reason)
+    errors::placement_refused(reasons::NOTHING_TO_DO, reason)
 }
 
 fn plan_rebalance(planned: v1::PlanRebalanceResponse) -> Result<ActionPlan, Status> {
@@ -179,7 +180,7 @@ fn plan_move(view: &ClusterView, moving: ReplicaMove) -> Result<ActionPlan, Stat
     let ReplicaMove { shard, from, to } = moving;
     if view.move_of(shard).is_some() {
         let message = format!("shard {shard} is already moving: wait, or abort that move");
-        return Err(errors::placement_refused("MOVE_UNDER_WAY", message));
+        return Err(errors::placement_refused(reasons::MOVE_UNDER_WAY, message));
     }
     let summary = match from {
         0 => format!("Add a replica of shard {shard} on node {to}"),
@@ -294,7 +295,7 @@ fn plan_step_down(
                 "no other replica of shard {shard} can lead it: one must answer, have caught up \
                  and have free disk space"
             );
-            errors::placement_refused("NO_SUCCESSOR", message)
+            errors::placement_refused(reasons::NO_SUCCESSOR, message)
         })?;
         *leaderships.entry(to).or_default() += 1;
         transfers.push(PlannedChange { shard: *shard, from: Some(node), to });

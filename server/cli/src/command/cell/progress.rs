@@ -2,8 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use switchboard_api::v1::change_cells_request::{Add, Change, Move, Remove, Resume};
 use switchboard_api::v1::{CellMove, ChangeCellsRequest, ListCellsResponse, cell_status::State};
+use switchboard_api::{
+    reasons,
+    v1::change_cells_request::{Add, Change, Move, Remove, Resume},
+};
 use switchboard_output::CommandError;
 use switchboard_process::telemetry;
 use switchboard_sdk::{Client, Error};
@@ -113,7 +116,7 @@ impl CellOperation {
             };
             let message = match begin_move(call).await {
                 Err(Error::Rejected { reason, message })
-                    if matches!(&reason[..], "CELL_BUSY" | "REFUSED_BEFORE") =>
+                    if matches!(&reason[..], reasons::CELL_BUSY | reasons::REFUSED_BEFORE) =>
                 {
                     heard_at = Instant::now();
                     // The store remembers the refusal under the old id.

@@ -5,7 +5,10 @@ use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use switchboard_api::v1::{self, list_nodes_response};
+use switchboard_api::{
+    reasons,
+    v1::{self, list_nodes_response},
+};
 use switchboard_engine::FormatFeature;
 use switchboard_output::format::format_bytes;
 use switchboard_output::{CommandError, OutputFormat, object, print_json_line, print_line};
@@ -163,7 +166,7 @@ async fn request_rebalance(
         ..Default::default()
     };
     match client.apply_plan(request).await {
-        Err(Error::Rejected { reason, .. }) if reason == "PLACEMENT_MOVED_ON" => Ok(()),
+        Err(Error::Rejected { reason, .. }) if reason == reasons::PLACEMENT_MOVED_ON => Ok(()),
         requested => requested,
     }
 }

@@ -1,7 +1,7 @@
 //! Decides whether a node accepts calls from another node. Both nodes must belong to the same
 //! cluster and have the disks with which they joined it.
 
-use switchboard_api::v1::PeerHello;
+use switchboard_api::{reasons, v1::PeerHello};
 use switchboard_engine::{FormatFeature, Formats, NodeInfo};
 use switchboard_raft::NodeId;
 
@@ -48,13 +48,13 @@ impl HandshakeError {
     /// The reason for `google.rpc.ErrorInfo`.
     pub fn reason(&self) -> &'static str {
         match self {
-            Self::Version { .. } | Self::OldRelease { .. } => "PROTOCOL_VERSION",
-            Self::NoCluster => "NO_CLUSTER",
-            Self::OtherCluster => "OTHER_CLUSTER",
-            Self::OtherNode { .. } => "OTHER_NODE",
-            Self::NotMember { .. } => "NOT_MEMBER",
-            Self::Format { .. } => "FORMAT_NOT_READ",
-            Self::OtherDisk { .. } => "OTHER_DISK",
+            Self::Version { .. } | Self::OldRelease { .. } => reasons::PROTOCOL_VERSION,
+            Self::NoCluster => reasons::NO_CLUSTER,
+            Self::OtherCluster => reasons::OTHER_CLUSTER,
+            Self::OtherNode { .. } => reasons::OTHER_NODE,
+            Self::NotMember { .. } => reasons::NOT_MEMBER,
+            Self::Format { .. } => reasons::FORMAT_NOT_READ,
+            Self::OtherDisk { .. } => reasons::OTHER_DISK,
         }
     }
 }
