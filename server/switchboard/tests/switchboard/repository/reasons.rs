@@ -11,7 +11,7 @@ const INTRODUCTION: &str = "\
 
 A program acts on the `reason` of an error, which keeps its name in later releases. The message is for people: it has
 the wrong value and the [limit](../limits.md), and may change. [gRPC](../protocol.md#errors-of-the-store) and
-[HTTP](../http-api.md#errors) use the same reasons. Only those of the first table go away by themselves.
+[HTTP](../http-api.md#errors) use the same reasons.
 ";
 
 /// The files in which the store makes its errors.
