@@ -61,7 +61,7 @@ pub struct LoadMonitor {
     stride: AtomicU32,
     /// The lock is held to add one call, or to copy some.
     slow_calls: Mutex<SlowCallLog>,
-    /// A copy of [`SlowCallLog::threshold_us`].
+    /// A copy of [`SlowCallLog::threshold_us`], so that a shorter call need not take the lock.
     slow_threshold_us: AtomicU64,
 }
 

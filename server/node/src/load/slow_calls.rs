@@ -29,7 +29,7 @@ pub(super) struct SlowCallLog {
 }
 
 impl SlowCallLog {
-    /// A shorter call would not be kept.
+    /// The log would not keep a call that is shorter than this.
     pub(super) fn threshold_us(&self) -> u64 {
         self.find_replaceable().map_or(0, |index| self.calls[index].1.duration_us)
     }
