@@ -28,6 +28,14 @@
 //! Only segments of the log are reused. Other files are freed in small pieces, which delays syncs
 //! little, even on a mount with `discard`. A file that is kept for reuse would still hold erased
 //! data.
+//!
+//! Rejected alternatives:
+//! - A fixed rate for each kind of work. An idle node would work too slowly. On a busy node,
+//!   several jobs together would still delay clients.
+//! - Assume full load after any recent call. With only a few reads a second, freeing expired values
+//!   would take about ten times as long.
+//! - Threads with a low priority. Other programs can starve such a thread while it holds a lock
+//!   that clients need.
 
 mod job;
 #[cfg(test)]

@@ -16,6 +16,13 @@
 //! The generation is part of the replicated state. It is raised when the log of a shard begins
 //! again, so new positions are higher than all earlier ones, even if the log index starts at a
 //! lower number. A restore takes both from the date: see [`Position::after_restore`].
+//!
+//! Rejected alternatives:
+//! - The operator gives each restore a higher number. Operators forget that in an emergency, and
+//!   the embedded store has no operator.
+//! - A count of restores, stored beside the backup. The count is lost when only the backup is
+//!   copied.
+//! - A random first position. It can be lower than earlier positions, which breaks fencing.
 
 use std::fmt;
 

@@ -6,6 +6,8 @@
 //!
 //! That needs a caller who polls its future when the turn has come. The futures of an embedded store
 //! belong to the program, which may leave them unpolled. So those reads start by themselves.
+//!
+//! A read needs no thread if its bytes are in the log's cache or the page cache.
 
 use std::{
     cell::RefCell,

@@ -5,6 +5,18 @@
 //! `repeats` has those rules; this file has the table.
 //!
 //! A mark names no user. So after a split both halves keep all marks until they expire.
+//!
+//! Most final refusals leave a mark too. Cancelling a claim is an rpc of its own, because a node of
+//! 0.7.0 would run a claim with an unknown flag as a real claim.
+//!
+//! Rejected alternatives:
+//! - A check by the leader alone. It must see entries that are not yet applied, and a new leader
+//!   has forgotten the calls.
+//! - A deadline in each request. It needs agreeing clocks, and lengthens a failover.
+//! - A floor of connection ids for each gateway. It does not protect a newer login at another
+//!   gateway.
+//! - The leader's term in each request. Plain gRPC clients know no term.
+//! - Resetting the socket (`SO_LINGER`). The reset does not reach through a proxy.
 
 use std::{
     collections::{BTreeMap, VecDeque},

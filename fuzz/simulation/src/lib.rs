@@ -10,7 +10,10 @@
 //! Violations go to the journal of the fault campaign, whose checkers the long stories run.
 //!
 //! To add a story or a fault, write its function, and add a row to the table in `stories.rs` or
-//! `faults.rs`.
+//! `faults.rs`. Prove a story with a planted bug in `tests/simulation.rs`.
+//!
+//! A run stays repeatable only while the product reads clocks and random numbers through libc, and
+//! a node reads its files through `Files`.
 
 #![cfg(all(target_os = "linux", target_arch = "x86_64", target_env = "gnu"))]
 #![deny(unsafe_code)]

@@ -13,6 +13,20 @@
 //! | `pressure` | closes the clients that stand still while others wait, and raises the alarm |
 //!
 //! If the total is exceeded nevertheless, the largest connections are closed.
+//!
+//! The size of a Redis reply is known only when its command has run. If the reply has no room, the
+//! leader discards the command's effects, and the client's node sends it again when there is room.
+//! A follower tells the leader how much room it has reserved.
+//!
+//! Rejected alternatives:
+//! - Reserve the announced length of a request. A few slow or stalled uploads would hold all the
+//!   memory without using it.
+//! - A deadline for each transfer. On a narrow link, all transfers miss it together, and their
+//!   clients repeat them.
+//! - Stop reading a gRPC connection whose upload has no room. The leases, pings and small calls on
+//!   that connection would wait too.
+//! - Judge a reader by the node's writes. A full socket becomes writable only after up to a
+//!   megabyte has left it.
 
 mod account;
 mod charge;

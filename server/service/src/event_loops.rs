@@ -13,6 +13,14 @@
 //! Loops carry what every message passes: connections, streams and Raft groups. All else stays on the
 //! runtime that started the server, so that the renewal of a lease never waits behind a busy loop.
 //! In a process without [`EventLoops`], that runtime is the only loop.
+//!
+//! Rejected alternatives:
+//! - Work stealing. It wakes a second thread for nearly every step of a message.
+//! - One run queue for connections and streams. Peak throughput falls to a third.
+//! - Always delay frames, to send several in one socket write. It saves CPU time only under
+//!   overload.
+//! - A shorter path for messages when all servers share a process (`switchboard dev`). It could
+//!   save only 3 %, and would duplicate the code for ordering and overload control.
 
 use std::{
     cell::OnceCell,

@@ -1,4 +1,9 @@
 //! Finds out when an avoided node answers again, so that no call has to wait for that.
+//!
+//! One unreachable node costs a client one pause: 2 s for a connect, or 3 s until a ping fails. A
+//! failed connect fails all calls that wait for it as *not sent*. They go on at another node, and
+//! spend no retry budget for that. The node is then avoided, because each try with real calls would
+//! cost another pause. If all nodes are avoided, they are tried anyway.
 
 use std::time::Duration;
 

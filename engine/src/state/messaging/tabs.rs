@@ -10,6 +10,15 @@
 //! | a tab acknowledges | the primary device loses the message too, unless it has a session |
 //! | the primary device is revoked, purged or removed | so are the tabs |
 //! | the user publishes keys | the tabs end, because they have no keys |
+//!
+//! Fetches, events and fencing work as for any device, and the copies of a message share its body.
+//! The gateway draws the tab's number, so a repeated claim names the same tab. By gRPC, the claim
+//! names device 0, which a node of 0.7.0 refuses.
+//!
+//! Rejected alternatives:
+//! - Several sessions for one device. They would slow every look-up down.
+//! - Readers without a mailbox. They would lose messages when they are slow.
+//! - One elected tab. It cannot serve two browsers.
 
 use bytes::Bytes;
 

@@ -29,6 +29,15 @@
 //! - The lock of a bucket is exclusive, also for reading mailboxes.
 //! - The signed list of devices is about half of a user's memory. Moving it to disk would need a
 //!   new format of checkpoints.
+//!
+//! Rejected alternatives:
+//! - Look-ups under the bucket's lock. Each would need two atomic instructions.
+//! - The epochs of crossbeam. Pinning an epoch is a memory fence, so the CPU cannot overlap
+//!   look-ups.
+//! - Sessions stored directly in the hash table. Long names and additional devices would need extra
+//!   tables, and resizing would copy every session.
+//! - An allocation for each user's keys and push tokens. The allocator's size classes waste up to a
+//!   quarter of the memory, and a freed block can be reused only in its own class.
 
 mod active_snapshots;
 mod arena;

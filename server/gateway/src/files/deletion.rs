@@ -1,5 +1,7 @@
-//! Decides when the chunks of a file that no longer exists are deleted
-//! (`docs/design/cluster.md#backups-and-restores`).
+//! Decides when the chunks of a file that no longer exists are deleted.
+//!
+//! Keeping every deleted file for a week would be simpler. But deleted files do not count towards a
+//! user's quota, so one user could fill the storage.
 //!
 //! A backup of the store refers to the files that existed when it was made. So the chunks stay until
 //! the last backup before the file's end is `backup_days` old. Three values measure the ages, each

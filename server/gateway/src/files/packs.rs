@@ -1,5 +1,4 @@
-//! How the chunks of a file lie in objects, and why none can be replaced
-//! (`docs/design/messenger.md#files`).
+//! How the chunks of a file lie in objects, and why none can be replaced.
 //!
 //! Chunks form groups of [`PACK_CHUNKS`]. The object with the index of a group's first chunk is its
 //! *head*. The head has either the whole group, a *pack*, or only that chunk. In the second case,

@@ -13,6 +13,9 @@
 //! waits behind entries, a large request or a snapshot, and small calls pass large values. A node
 //! sends only to nodes in its [membership](membership::Membership), and only if they still have the
 //! disk with which they joined.
+//!
+//! A follower's own replica tells it which reads are large. Redis commands keep their order, so
+//! they all share one connection.
 
 pub(crate) mod cells;
 pub(crate) mod claims;

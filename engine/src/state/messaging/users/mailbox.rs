@@ -8,6 +8,9 @@
 //! ```
 //! Most mailboxes have at most one message, and such a mailbox needs no allocation. It stores no
 //! usage or expiry either, because both follow from the message.
+//!
+//! In a single array, an acknowledgement in the middle of a deep mailbox would shift half of the
+//! messages.
 
 mod message_run;
 mod run_tree;
