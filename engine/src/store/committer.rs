@@ -23,6 +23,8 @@ use std::{
 
 use bytes::Bytes;
 use crossbeam_queue::SegQueue;
+use futures_channel::oneshot;
+use futures_lite::future::block_on;
 use parking_lot::Mutex;
 
 use self::dropped_writes::{CallResult, DroppedWrites};
@@ -84,7 +86,7 @@ struct QueuedCall {
     /// True if the call is refused unless the disk has more space than the reserve.
     needs_space: bool,
     /// `None` for the call of the thread that commits.
-    caller: Option<async_channel::Sender<CallResult>>,
+    caller: Option<oneshot::Sender<CallResult>>,
 }
 
 impl QueuedCall {
@@ -103,7 +105,7 @@ impl QueuedCall {
         };
         match self.caller {
             // Sending fails if the caller has dropped its future.
-            Some(caller) => _ = caller.try_send(result),
+            Some(caller) => _ = caller.send(result),
             None => *own = Some(result),
         }
     }
@@ -181,7 +183,7 @@ impl Committer {
         };
         let result = match locked {
             Some(mut gatherer) => self.commit_calls(gatherer.as_mut(), Some(call)),
-            None => self.enqueue(call).recv_blocking().ok(),
+            None => block_on(self.enqueue(call)).ok(),
         };
         if self.is_check_due() {
             self.checkpointer.checkpoint_if_due();
@@ -252,7 +254,7 @@ impl Committer {
 
     /// Queues commands, which are committed even if the receiver is dropped. Never blocks its thread
     /// while the store has a commit thread.
-    pub(super) fn submit(&self, commands: Vec<Command>) -> async_channel::Receiver<CallResult> {
+    pub(super) fn submit(&self, commands: Vec<Command>) -> oneshot::Receiver<CallResult> {
         self.enqueue(self.prepare_call(commands))
     }
 
@@ -268,8 +270,8 @@ impl Committer {
         self.shard.stat(&device).messages > 0 && self.log.check_spare_room().is_ok()
     }
 
-    fn enqueue(&self, call: QueuedCall) -> async_channel::Receiver<CallResult> {
-        let (caller, result) = async_channel::bounded(1);
+    fn enqueue(&self, call: QueuedCall) -> oneshot::Receiver<CallResult> {
+        let (caller, result) = oneshot::channel();
         self.queue.push(QueuedCall { caller: Some(caller), ..call });
         if let Some(on_arrival) = &self.on_arrival {
             // Sending fails if the last signal is still there.
@@ -324,7 +326,7 @@ impl Committer {
         }
         let commands = calls.iter().flat_map(|call| call.commands.as_slice());
         if let Some(raise) = find_raise_for_revocations(&self.shard, commands) {
-            let (caller, _) = async_channel::bounded(1);
+            let (caller, _) = oneshot::channel();
             calls.push_front(QueuedCall { caller: Some(caller), ..QueuedCall::new(vec![raise]) });
         }
         while !calls.is_empty() {

@@ -147,9 +147,7 @@ impl EmbeddedDirectory {
                 CallStyle::Blocking => Either::Left(ready(committer.commit_if_room(commands))),
                 CallStyle::Async => {
                     let queued = committer.submit(commands);
-                    Either::Right(
-                        async move { queued.recv().await.unwrap_or(Err(StoreError::Closed)) },
-                    )
+                    Either::Right(queued.map(|result| result.unwrap_or(Err(StoreError::Closed))))
                 }
             };
             Ok((count, result))

@@ -6,19 +6,21 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
 };
 
-use async_channel::Receiver;
+use futures_channel::oneshot::Receiver;
+use futures_util::future::{BoxFuture, FutureExt as _, Shared};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::{Command, Reply, StoreError, ValueKey, ValueOperation};
 
 pub(super) type CallResult = Result<Vec<Reply>, StoreError>;
 
-#[derive(Clone)]
+/// Ready when a write is finished. Any number of calls can wait for it.
+type WriteEnd = Shared<BoxFuture<'static, ()>>;
+
 struct QueuedWrite {
     /// `None` if the write changes several values.
     key: Option<ValueKey>,
-    /// Closes when the write is finished.
-    result: Receiver<CallResult>,
+    end: WriteEnd,
 }
 
 #[derive(Default)]
@@ -40,10 +42,9 @@ impl DroppedWrites {
             [write] if write.operation != ValueOperation::DeleteAll => Some(write.key.clone()),
             _ => None,
         };
-        let write = QueuedWrite { key, result: enqueue(command) };
-        let mut awaited = AwaitedWrite { dropped: self, write, is_finished: false };
-        let result = awaited.write.result.recv().await;
-        awaited.is_finished = true;
+        let mut awaited = AwaitedWrite { dropped: self, key, result: None };
+        let result = awaited.result.insert(enqueue(command)).await;
+        awaited.result = None;
         result.unwrap_or(Err(StoreError::Closed))
     }
 
@@ -61,8 +62,8 @@ impl DroppedWrites {
     /// Waits for the writes that may change `key`, or with `None` for all writes.
     pub(in crate::store) async fn wait(&self, key: Option<&ValueKey>) {
         if self.has_unfinished() {
-            for result in self.list_unfinished(key) {
-                let _unused = result.recv().await;
+            for end in self.list_unfinished(key) {
+                end.await;
             }
         }
     }
@@ -71,17 +72,23 @@ impl DroppedWrites {
     #[cold]
     fn lock_and_trim(&self) -> MutexGuard<'_, VecDeque<QueuedWrite>> {
         let mut writes = self.writes.lock();
-        while writes.pop_front_if(|oldest| oldest.result.is_closed()).is_some() {}
+        while let Some(end) = writes.front().map(|oldest| oldest.end.clone()) {
+            // A poll can wake other calls, and their wakers may use the store.
+            if MutexGuard::unlocked(&mut writes, || end.now_or_never()).is_none() {
+                break;
+            }
+            writes.pop_front_if(|oldest| oldest.end.peek().is_some());
+        }
         self.has_writes.store(!writes.is_empty(), Ordering::Release);
         writes
     }
 
-    fn list_unfinished(&self, key: Option<&ValueKey>) -> Vec<Receiver<CallResult>> {
+    fn list_unfinished(&self, key: Option<&ValueKey>) -> Vec<WriteEnd> {
         let writes = self.lock_and_trim();
         let overlaps = |write: &&QueuedWrite| {
             key.is_none() || write.key.is_none() || write.key.as_ref() == key
         };
-        writes.iter().filter(overlaps).map(|write| write.result.clone()).collect()
+        writes.iter().filter(overlaps).map(|write| write.end.clone()).collect()
     }
 
     fn add(&self, write: QueuedWrite) {
@@ -93,14 +100,16 @@ impl DroppedWrites {
 
 struct AwaitedWrite<'a> {
     dropped: &'a DroppedWrites,
-    write: QueuedWrite,
-    is_finished: bool,
+    key: Option<ValueKey>,
+    /// `None` once the write is finished.
+    result: Option<Receiver<CallResult>>,
 }
 
 impl Drop for AwaitedWrite<'_> {
     fn drop(&mut self) {
-        if !self.is_finished {
-            self.dropped.add(self.write.clone());
+        if let Some(result) = self.result.take() {
+            let end = result.map(drop).boxed().shared();
+            self.dropped.add(QueuedWrite { key: self.key.take(), end });
         }
     }
 }
