@@ -240,7 +240,8 @@ impl BackgroundBudget {
 
     fn run_chores(self: Arc<Self>) {
         while let Some(chore) = self.chores.take_next() {
-            chore(&self);
+            // After the end of this thread, no other one would start for the queue.
+            drop(std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| chore(&self))));
         }
     }
 

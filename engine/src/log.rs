@@ -408,9 +408,8 @@ impl std::fmt::Debug for Log {
 impl LogThreads {
     fn start(handle: &LogHandle) -> Result<Self, FileError> {
         let shared = handle.shared.clone();
-        let segment_pool = spawn(&handle.shared, "log-segments", move || {
-            shared.segment_pool.run_until_stopped(|| shared.update_segment_status());
-        })?;
+        let segment_pool =
+            spawn(&handle.shared, "log-segments", move || run_segment_thread(&shared))?;
         let shared = handle.shared.clone();
         let writer = handle.writer.clone();
         let writer = spawn(&handle.shared, "log-writer", move || {
@@ -424,6 +423,16 @@ impl LogThreads {
                 Err(error)
             }
         }
+    }
+}
+
+/// Closes the log after a panic. Otherwise the writer would wait forever for its next segment.
+fn run_segment_thread(shared: &LogShared) {
+    let run = || shared.segment_pool.run_until_stopped(|| shared.update_segment_status());
+    if std::panic::catch_unwind(std::panic::AssertUnwindSafe(run)).is_err() {
+        shared.segment_pool.stop();
+        let error = std::io::Error::other("the thread panicked");
+        shared.poison(FileError::new("prepare a segment in", &shared.dir, error), Vec::new());
     }
 }
 

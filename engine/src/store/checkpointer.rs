@@ -1,6 +1,8 @@
 //! Decides when an embedded store takes a checkpoint, and watches the free space of its disk.
 
 use std::{
+    io,
+    panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -51,7 +53,10 @@ struct CheckpointJob {
 
 impl CheckpointJob {
     fn run(&self) {
-        self.note_result(self.shard.checkpoint().err());
+        // A panic counts as a failed checkpoint, so it is reported, and another one follows.
+        let result = catch_unwind(AssertUnwindSafe(|| self.shard.checkpoint()));
+        let panicked = |_| Err(io::Error::other("the checkpoint panicked").into());
+        self.note_result(result.unwrap_or_else(panicked).err());
         self.is_running.store(false, Ordering::Release);
     }
 

@@ -2,6 +2,7 @@
 
 use std::{
     io,
+    panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -19,6 +20,8 @@ use crate::{Shard, limits::UPKEEP_INTERVAL};
 
 /// How long an open entry waits for further writes before the log syncs it.
 const OPEN_ENTRY_WAIT: Duration = Duration::from_millis(1);
+/// How long a thread waits after a panic, before its next step.
+const PANIC_PAUSE: Duration = Duration::from_millis(100);
 
 /// Dropping it waits for the threads, because they keep the directory locked.
 #[derive(Debug, Default)]
@@ -29,7 +32,7 @@ pub(super) struct StoreThreads {
 }
 
 impl StoreThreads {
-    /// Calls `step` until the store is dropped.
+    /// Calls `step` until the store is dropped, also after a panic.
     fn spawn(
         &mut self,
         name: &str,
@@ -38,9 +41,14 @@ impl StoreThreads {
     ) -> io::Result<()> {
         let flag = Arc::clone(&self.is_stopping);
         let is_stopping = move || flag.load(Ordering::Acquire);
+        let wake_again = wake.clone();
         let thread = thread::Builder::new().name(name.into()).spawn(move || {
             while !is_stopping() {
-                step(&woken, &is_stopping);
+                if catch_unwind(AssertUnwindSafe(|| step(&woken, &is_stopping))).is_err() {
+                    thread::park_timeout(PANIC_PAUSE);
+                    // The step may have taken a wake-up, and left its work undone.
+                    let _ = wake_again.try_send(());
+                }
             }
         })?;
         self.threads.push((wake, thread));
@@ -96,5 +104,29 @@ impl StoreThreads {
 impl Drop for StoreThreads {
     fn drop(&mut self) {
         self.stop();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::channel;
+
+    use super::*;
+
+    #[test]
+    fn a_thread_repeats_the_step_that_has_panicked() {
+        let (sender, steps) = channel();
+        let has_panicked = AtomicBool::new(false);
+        let (wake, woken) = wake_channel();
+        wake.send(()).unwrap();
+        let mut threads = StoreThreads::default();
+        let step = move |woken: &Receiver<()>, _: &dyn Fn() -> bool| {
+            woken.recv().unwrap();
+            assert!(has_panicked.swap(true, Ordering::Relaxed), "on purpose");
+            sender.send(()).unwrap();
+        };
+        threads.spawn("fragile", (wake, woken), step).unwrap();
+        assert_eq!(steps.recv(), Ok(()));
+        threads.stop();
     }
 }
