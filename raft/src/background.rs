@@ -2,11 +2,9 @@
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use switchboard_engine::budget::BackgroundBudget;
 use switchboard_engine::limits::NODE_EXPIRY_TICKS;
 use switchboard_engine::{Command, FormatFeature, MetaState};
-use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
@@ -21,42 +19,6 @@ pub(crate) mod disk_reports;
 pub(crate) mod failure_watch;
 pub(crate) mod heartbeats;
 pub(crate) mod scrubber;
-
-/// The running tasks of a node. Dropping this value asks them to stop.
-#[derive(Default)]
-pub(crate) struct BackgroundTasks {
-    stop: CancellationToken,
-    /// The lock is held only to add a handle or to take all of them.
-    handles: Mutex<Vec<JoinHandle<()>>>,
-}
-
-impl BackgroundTasks {
-    /// Starts a task. The task gets a token, and must end soon after the token is cancelled.
-    pub(crate) fn spawn<F>(&self, task: impl FnOnce(CancellationToken) -> F)
-    where
-        F: Future<Output = ()> + Send + 'static,
-    {
-        let handle = tasks::spawn(task(self.stop.clone()));
-        self.handles.lock().push(handle);
-    }
-
-    /// Stops all tasks, and waits until they have ended.
-    pub(crate) async fn stop(&self) {
-        self.stop.cancel();
-        let handles = std::mem::take(&mut *self.handles.lock());
-        for handle in handles {
-            if let Err(error) = handle.await {
-                tracing::error!(%error, "background task did not stop cleanly");
-            }
-        }
-    }
-}
-
-impl Drop for BackgroundTasks {
-    fn drop(&mut self) {
-        self.stop.cancel();
-    }
-}
 
 /// Proposes ticks: entries that carry only a timestamp. They advance log time, so that messages
 /// expire even if no client writes.

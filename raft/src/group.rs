@@ -28,10 +28,10 @@ use openraft::{
 };
 use parking_lot::Mutex;
 use switchboard_engine::{GroupId, HandOverPhase, Shard, log::Log};
+use switchboard_tasks::BackgroundTasks;
 use tokio::{
     runtime::Handle,
     sync::watch,
-    task::JoinHandle,
     time::{Instant, timeout},
 };
 use tokio_util::task::TaskTracker;
@@ -79,7 +79,7 @@ pub struct Group {
     proposer: Arc<Proposer>,
     executor: ExecutorHandle,
     /// `shutdown` takes the handle and joins the task.
-    writer_task: Mutex<Option<JoinHandle<()>>>,
+    writer_task: BackgroundTasks,
     /// Counts the parts that keep the log open from openraft's tasks. Each part has a token as its
     /// last field, so that the token is dropped after the log.
     log_users: TaskTracker,
@@ -180,15 +180,10 @@ impl Group {
     pub(crate) fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.proposer.close();
-            let writer_task = self.writer_task.lock().take();
             if let Err(error) = self.raft.shutdown().await {
                 tracing::error!(group = self.id, %error, "group did not shut down cleanly");
             }
-            if let Some(task) = writer_task
-                && let Err(error) = task.await
-            {
-                tracing::error!(group = self.id, %error, "writer did not shut down cleanly");
-            }
+            self.writer_task.stop().await;
             // openraft does not join the tasks that apply and replicate. Until they end, they keep
             // the data directory locked.
             self.log_users.close();

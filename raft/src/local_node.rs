@@ -15,6 +15,7 @@ use switchboard_engine::{
     fs::{Files, RealFiles},
     log::{Log, LogOptions},
 };
+use switchboard_tasks::BackgroundTasks;
 use tokio::runtime::Handle;
 
 use crate::{
@@ -158,6 +159,9 @@ pub struct NodeOptions {
     pub scrub_interval: Duration,
     /// How often replicas compare their hashes. It must be the same on all nodes. Default: 10 minutes.
     pub hash_interval: Duration,
+    /// Has the panics of the node's tasks, and of the server around it.
+    #[doc(hidden)]
+    pub tasks: BackgroundTasks,
 }
 
 impl NodeOptions {
@@ -183,6 +187,7 @@ impl NodeOptions {
             election_timeout: limits::ELECTION_TIMEOUT,
             scrub_interval: limits::SCRUB_INTERVAL,
             hash_interval: limits::HASH_INTERVAL,
+            tasks: BackgroundTasks::default(),
         }
     }
 

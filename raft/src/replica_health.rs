@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use switchboard_engine::Shard;
+use switchboard_tasks::BackgroundTasks;
 
 use crate::{NodeId, planted_bugs, tasks};
 
@@ -51,6 +52,7 @@ pub(crate) struct ReplicaHealth {
     /// False if the group has no other replica. Then no hash is computed.
     has_peers: AtomicBool,
     digest: Arc<Mutex<DigestSlot>>,
+    tasks: BackgroundTasks,
 }
 
 #[derive(Default)]
@@ -61,9 +63,10 @@ struct DigestSlot {
 }
 
 impl ReplicaHealth {
-    pub(crate) fn new(shard: Arc<Shard>, hash_interval: Duration) -> Self {
+    pub(crate) fn new(shard: Arc<Shard>, hash_interval: Duration, tasks: BackgroundTasks) -> Self {
         Self {
             shard,
+            tasks,
             is_stalled_alone: false.into(),
             has_stand_in: false.into(),
             has_other_majority: false.into(),
@@ -158,11 +161,10 @@ impl ReplicaHealth {
         }
         let pending = self.shard.begin_state_hash();
         let imports = self.shard.import_count();
-        let slot = self.digest.clone();
-        tasks::spawn(async move {
+        let slot = scopeguard::guard(self.digest.clone(), |slot| slot.lock().is_hashing = false);
+        self.tasks.start_once("state_hash", async move {
             let (at, hash) = tasks::run_or_panic(move || pending.finish()).await;
-            let latest = Some((StateDigest { index: at.index, hash }, imports));
-            *slot.lock() = DigestSlot { is_hashing: false, latest };
+            slot.lock().latest = Some((StateDigest { index: at.index, hash }, imports));
         });
     }
 

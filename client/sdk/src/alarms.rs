@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
+use switchboard_tasks::{BackgroundTasks, TASK_ALARM};
 use tracing::{info, warn};
 
 /// The alarms of this process. Clones share one list.
@@ -12,9 +13,19 @@ use tracing::{info, warn};
 /// [`Registration`](crate::Registration) reports it to the store, and `switchboard cluster status`
 /// shows it.
 #[derive(Clone, Debug, Default)]
-pub struct Alarms(Arc<Mutex<BTreeMap<&'static str, String>>>);
+pub struct Alarms(Arc<Mutex<BTreeMap<&'static str, String>>>, BackgroundTasks);
 
 impl Alarms {
+    /// An empty list, which also shows the panics of `tasks`.
+    pub(crate) fn of_tasks(tasks: BackgroundTasks) -> Self {
+        Self(Arc::default(), tasks)
+    }
+
+    /// The alarm of the tasks is updated at each read, so that it depends on no task.
+    fn update_task_alarm(&self) {
+        self.set(TASK_ALARM, self.1.explain_panics());
+    }
+
     /// Raises the alarm `name`, or clears it if `text` is `None`. `text` says what is wrong and
     /// what to do.
     pub fn set(&self, name: &'static str, text: Option<String>) {
@@ -37,12 +48,14 @@ impl Alarms {
     /// The names of all alarms.
     #[must_use]
     pub fn names(&self) -> Vec<&'static str> {
+        self.update_task_alarm();
         self.0.lock().keys().copied().collect()
     }
 
     /// The texts of all alarms.
     #[must_use]
     pub fn list(&self) -> Vec<String> {
+        self.update_task_alarm();
         self.0.lock().values().cloned().collect()
     }
 }

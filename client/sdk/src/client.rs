@@ -19,6 +19,7 @@ use switchboard_api::{
     validate,
 };
 use switchboard_engine::AsyncValues;
+use switchboard_tasks::BackgroundTasks;
 use switchboard_transport::Credentials;
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::DropGuard;
@@ -159,6 +160,13 @@ impl Client {
     #[must_use]
     pub fn alarms(&self) -> Alarms {
         self.core.alarms.clone()
+    }
+
+    /// Starts further tasks of this process. Their panics show among its [alarms](Self::alarms).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn background_tasks(&self) -> &BackgroundTasks {
+        &self.core.options.tasks
     }
 
     /// The certificates of this process, for its connections to processes other than the store.

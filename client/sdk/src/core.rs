@@ -78,6 +78,7 @@ impl ClientCore {
         if seeds.is_empty() {
             return Err(Error::rejected("ADDRESS", "no store address given: name at least one"));
         }
+        let tasks = options.tasks.clone();
         let core = Arc::new(Self {
             options,
             stop: stop.clone(),
@@ -87,19 +88,21 @@ impl ClientCore {
             gateway_tasks: TaskTracker::new(),
             retry_budgets: PerLane::new(|_| RetryBudget::new()),
             has_other_cells: AtomicBool::new(false),
-            alarms: Alarms::default(),
+            alarms: Alarms::of_tasks(tasks.clone()),
             request_ids: RequestIdPool::default(),
             routes: ArcSwap::from_pointee(ShardRoutes::without_shard_map(seeds.clone())),
             seeds,
             refresh,
             shard_map: watch::Sender::new(None),
         });
-        let mut watcher = ShardMapWatcher::new(core.clone(), nodes);
-        let reports_runtime_end = core.runtime_end.clone().drop_guard();
-        tokio::spawn(async move {
-            let _ = stop.run_until_cancelled(watcher.run()).await;
-            reports_runtime_end.disarm();
+        let watcher = ShardMapWatcher::new(core.clone(), nodes);
+        let reports_runtime_end = scopeguard::guard(core.clone(), |core| {
+            if !core.stop.is_cancelled() {
+                core.runtime_end.cancel();
+            }
         });
+        let state = (watcher, reports_runtime_end);
+        tasks.until(&stop).start_borrowing("shard_map", state, |(it, _)| Box::pin(it.run()));
         Ok(core)
     }
 

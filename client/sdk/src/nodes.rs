@@ -152,7 +152,7 @@ impl NodeClient {
             backoff: Backoff::new(options.backoff_base, options.backoff_max),
             health: health.clone(),
             local: options.local.clone(),
-            stop: stop.clone(),
+            tasks: options.tasks.until(&stop),
         };
         Ok(Self {
             lane,
@@ -222,10 +222,10 @@ fn start_probes(
     stop: &CancellationToken,
 ) {
     let wait_max = options.connect_timeout.saturating_add(options.keep_alive_timeout);
-    let probing = async move {
+    let probe = move |(health, connection): (Arc<ObservedHealth>, Arc<SharedConnection>)| async move {
         probe_while_avoided(&health, || send_probe(&connection, wait_max)).await;
     };
-    tokio::spawn(stop.clone().run_until_cancelled_owned(probing));
+    options.tasks.until(stop).start("node_probes", (health, connection), probe);
 }
 
 fn build_endpoint(address: &str, options: &ClientOptions) -> Result<Endpoint, Error> {

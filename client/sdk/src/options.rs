@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use switchboard_tasks::BackgroundTasks;
 use switchboard_transport::{Credentials, InProcessNetwork, PipeConnector};
 use tokio_util::sync::CancellationToken;
 
@@ -30,6 +31,8 @@ pub struct ClientOptions {
     pub(crate) local: InProcessNetwork,
     pub(crate) has_stream_per_runtime: bool,
     pub(crate) own_node: Option<OwnNode>,
+    /// Clients with clones of these options share the alarm of their tasks.
+    pub(crate) tasks: BackgroundTasks,
 }
 
 /// A store node in the client's own process.
@@ -58,6 +61,7 @@ impl Default for ClientOptions {
             local: InProcessNetwork::default(),
             has_stream_per_runtime: false,
             own_node: None,
+            tasks: BackgroundTasks::default(),
         }
     }
 }
@@ -74,6 +78,14 @@ impl ClientOptions {
     #[must_use]
     pub fn with_in_process_network(mut self, local: InProcessNetwork) -> Self {
         self.local = local;
+        self
+    }
+
+    /// The client and `tasks` get one alarm for their panics. `tasks` must never be stopped.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_alarm_of(mut self, tasks: &BackgroundTasks) -> Self {
+        self.tasks = tasks.clone();
         self
     }
 

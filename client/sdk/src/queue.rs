@@ -22,9 +22,9 @@ mod tests;
 use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
+use switchboard_tasks::BackgroundTasks;
 use switchboard_transport::{RequestQueue, RequestSource};
 use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
 
 use self::batches::{BatchList, OutgoingBatch};
 use crate::{
@@ -161,19 +161,19 @@ where
     /// batch fails once its first item has waited for `deadline`.
     pub(crate) fn start_unary<F>(
         deadline: Duration,
-        stop: CancellationToken,
+        tasks: &BackgroundTasks,
         send: impl Fn(P, Vec<T>) -> F + Send + Sync + 'static,
     ) -> Self
     where
         F: Future<Output = Result<Vec<R>, Error>> + Send + 'static,
     {
         let queue = CallQueue::new(QUEUE_ITEMS_MAX, UNARY_BATCHES_IN_FLIGHT_MAX);
-        let driven = queue.clone();
-        let closer = queue.close_on_drop();
-        tokio::spawn(async move {
-            stop.run_until_cancelled(driven.send_batches(deadline, send)).await;
-            drop(closer);
-        });
+        tasks.start_recovering(
+            "call_batches",
+            (queue.clone(), send, queue.close_on_drop()),
+            move |(queue, send, _)| Box::pin(queue.send_batches(deadline, &*send)),
+            |(queue, ..)| queue.fail_all(&error::no_answer()),
+        );
         queue
     }
 

@@ -35,7 +35,6 @@ use switchboard_api::{
 };
 use tokio::{
     sync::watch,
-    task::JoinHandle,
     time::{Instant, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
@@ -122,7 +121,6 @@ pub struct Registration {
     failure: watch::Receiver<Option<Error>>,
     client: Client,
     stop: CancellationToken,
-    task: JoinHandle<()>,
 }
 
 impl Registration {
@@ -155,22 +153,22 @@ impl Registration {
     ) -> Result<Self, Error> {
         validate::register(&request)?;
         let (sender, lease) = watch::channel(Lease::NONE);
-        let stop = CancellationToken::new();
+        let stop = client.core().stop.child_token();
         let (last_failure, failure) = watch::channel(None);
         let core = client.core().clone();
         let registration = RegistrationTask { core, request, load, lease: sender, last_failure };
-        let stopped = stop.clone();
-        let task = tokio::spawn(async move {
-            let client_stop = registration.core.stop.clone();
-            tokio::select! {
-                () = registration.run() => {}
-                () = check_seeds(&registration.core) => {}
-                () = stopped.cancelled() => {}
-                () = client_stop.cancelled() => {}
-            }
-            registration.publish_lost_lease();
-        });
-        Ok(Self { lease, failure, client, stop, task })
+        client.core().options.tasks.until(&stop).start_recovering(
+            "registration",
+            scopeguard::guard(registration, |it| it.publish_lost_lease()),
+            |registration| {
+                Box::pin(async move {
+                    tokio::join!(registration.run(), check_seeds(&registration.core));
+                })
+            },
+            // During the pause, nothing would fence the lease in time.
+            |registration| registration.publish_lost_lease(),
+        );
+        Ok(Self { lease, failure, client, stop })
     }
 
     /// Subscribes to the lease. Receivers also see each new incarnation.
@@ -207,7 +205,6 @@ impl Registration {
 impl Drop for Registration {
     fn drop(&mut self) {
         self.stop.cancel();
-        self.task.abort();
     }
 }
 

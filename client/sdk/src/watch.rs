@@ -14,7 +14,7 @@ use tokio::{
     sync::{mpsc, watch},
     time::sleep,
 };
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::sync::DropGuard;
 use tonic::Status;
 use tracing::debug;
 
@@ -44,7 +44,8 @@ impl SessionWatch {
     pub(crate) fn start(core: Arc<ClientCore>, request: WatchRequest) -> Self {
         let (sender, events) = mpsc::channel(WATCH_EVENTS_MAX);
         let stop = core.stop.child_token();
-        tokio::spawn(keep_watching_sessions(core, request, sender, stop.clone()));
+        let tasks = core.options.tasks.until(&stop);
+        tasks.start_once("session_watch", keep_watching_sessions(core, request, sender));
         Self { events, _stop: stop.drop_guard() }
     }
 
@@ -59,52 +60,44 @@ impl SessionWatch {
 
 async fn keep_watching_sessions(
     core: Arc<ClientCore>,
-    request: WatchRequest,
+    mut request: WatchRequest,
     sender: mpsc::Sender<Result<WatchResponse, Error>>,
-    stop: CancellationToken,
 ) {
-    let watching = async {
-        let mut request = request;
-        let mut backoff = core.backoff();
-        // A resume version is valid at one node only, so the watch stays with its node until that
-        // ends a stream with an error.
-        let mut failures = 0;
-        let mut last_address = None;
-        let mut has_gap = false;
-        loop {
-            let routes = core.routes();
-            let node = match request.users.first() {
-                Some(user) => routes.for_user(user, failures).clone(),
-                None => routes.any(failures).clone(),
-            };
-            // A node of release 0.5.0 could take the version of another node for one of its own.
-            let address = node.health.address().to_owned();
-            if last_address.replace(address.clone()).is_some_and(|last| last != address) {
-                has_gap |= std::mem::take(&mut request.resume_version) != 0;
-            }
-            let version_before = request.resume_version;
-            match watch_sessions_at(&core, &node, &mut request, &mut has_gap, &sender).await {
-                Ok(()) => {}
-                Err(status) => {
-                    let error = error::from_status(&status);
-                    if error.is_rejected() {
-                        let _ = sender.send(Err(error)).await;
-                        return;
-                    }
-                    failures += 1;
-                    node.health.note_failure(&status);
-                    debug!(node = node.health.address(), %status, "session watch ended");
-                }
-            }
-            if request.resume_version != version_before {
-                backoff.reset();
-            }
-            sleep(backoff.next()).await;
+    let mut backoff = core.backoff();
+    // A resume version is valid at one node only, so the watch stays with its node until that
+    // ends a stream with an error.
+    let mut failures = 0;
+    let mut last_address = None;
+    let mut has_gap = false;
+    loop {
+        let routes = core.routes();
+        let node = match request.users.first() {
+            Some(user) => routes.for_user(user, failures).clone(),
+            None => routes.any(failures).clone(),
+        };
+        // A node of release 0.5.0 could take the version of another node for one of its own.
+        let address = node.health.address().to_owned();
+        if last_address.replace(address.clone()).is_some_and(|last| last != address) {
+            has_gap |= std::mem::take(&mut request.resume_version) != 0;
         }
-    };
-    tokio::select! {
-        () = watching => {}
-        () = stop.cancelled() => {}
+        let version_before = request.resume_version;
+        match watch_sessions_at(&core, &node, &mut request, &mut has_gap, &sender).await {
+            Ok(()) => {}
+            Err(status) => {
+                let error = error::from_status(&status);
+                if error.is_rejected() {
+                    let _ = sender.send(Err(error)).await;
+                    return;
+                }
+                failures += 1;
+                node.health.note_failure(&status);
+                debug!(node = node.health.address(), %status, "session watch ended");
+            }
+        }
+        if request.resume_version != version_before {
+            backoff.reset();
+        }
+        sleep(backoff.next()).await;
     }
 }
 
@@ -159,11 +152,12 @@ impl GatewayWatches {
             return receiver.clone();
         }
         let (sender, receiver) = watch::channel(GatewayList::default());
-        let core = self.core.clone();
-        tokio::spawn(async move {
-            let stop = core.stop.clone();
-            let _ = stop.run_until_cancelled(keep_watching_processes(&core, kind, &sender)).await;
-        });
+        let tasks = self.core.options.tasks.until(&self.core.stop);
+        tasks.start_borrowing(
+            "process_watch",
+            (self.core.clone(), sender),
+            move |(core, sender)| Box::pin(keep_watching_processes(core, kind, sender)),
+        );
         watches.push((kind, receiver.clone()));
         receiver
     }

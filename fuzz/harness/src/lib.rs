@@ -7,6 +7,7 @@
 //! | a Redis client | [`RespClient`]; without a runtime [`BlockingRespClient`] or [`ask_redis`] |
 //! | a store, a chat and a gateway in the test's process | `shared/in_process.rs` |
 //! | a device | `shared/test_device.rs` |
+//! | a panic in a server's task | `shared/panicking_metric.rs` |
 //!
 //! A test binary includes the files of `shared` with `#[path]`. So this crate depends on no server,
 //! and the tests of one server do not wait for the others to compile.

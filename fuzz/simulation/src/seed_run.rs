@@ -50,7 +50,7 @@ fn set_limit(resource: Resource, wanted: u64) {
         .expect("a soft limit may be set up to the hard one");
 }
 
-/// Tokio would catch the panic of a task, and the run would go on without that task.
+/// A panic of a task would be caught, and the run would go on. The hook runs before that.
 fn exit_on_panic() {
     let print_panic = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

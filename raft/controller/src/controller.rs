@@ -9,10 +9,8 @@ use switchboard_engine::{
     PlacementIntent, ReplicaMove, SetNodeState, SetPlacement,
 };
 use switchboard_raft::{Consistency, Node, NodeId};
-use tokio::{
-    task::JoinSet,
-    time::{Instant, sleep},
-};
+use switchboard_tasks::BackgroundTasks;
+use tokio::time::{Instant, sleep};
 
 use crate::{
     checks,
@@ -75,15 +73,15 @@ impl Controller {
             }
         };
         let take_rounds = async {
-            let mut move_tasks = JoinSet::new();
+            let move_tasks = self.node.options().tasks.new_scope();
+            let _stops_moves_on_drop = move_tasks.stop_token().drop_guard();
             let mut confirmed_at = Instant::now();
             loop {
                 sleep(MOVE_CHECK_INTERVAL).await;
-                while move_tasks.try_join_next().is_some() {}
                 if !self.confirm_leadership(&mut confirmed_at).await {
                     continue;
                 }
-                if let Err(error) = self.take_round(&mut move_tasks).await {
+                if let Err(error) = self.take_round(&move_tasks).await {
                     tracing::debug!(%error, "round of the controller not finished");
                 }
             }
@@ -111,7 +109,7 @@ impl Controller {
         false
     }
 
-    async fn take_round(&self, move_tasks: &mut JoinSet<()>) -> Result<(), PlacementError> {
+    async fn take_round(&self, move_tasks: &BackgroundTasks) -> Result<(), PlacementError> {
         let placement = self.lock.try_lock();
         let view = match self.latest_view() {
             Some(view) => view,
@@ -124,10 +122,8 @@ impl Controller {
             let shard = moving.replica.shard;
             let mover = self.mover.clone();
             if mover.progress.start_task(shard) {
-                move_tasks.spawn(async move {
-                    mover.act(moving, action).await;
-                    mover.progress.end_task(shard);
-                });
+                let mover = scopeguard::guard(mover, move |mover| mover.progress.end_task(shard));
+                move_tasks.start_once("move", async move { mover.act(moving, action).await });
             }
         }
         // While an operator's request holds the lock, only the recorded moves go on.

@@ -45,7 +45,7 @@ impl CellConfirmation {
         Self { groups, reporter, client: CellClient::new(local.options().transport.clone()) }
     }
 
-    pub(crate) async fn run(self, stop: CancellationToken) {
+    pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
         stop.run_until_cancelled(self.keep_up_to_date()).await;
     }
 

@@ -37,7 +37,11 @@ impl ReportExchange {
         Self { groups, map, reporter, monitor }
     }
 
-    pub(crate) async fn run(self, mut roles: watch::Receiver<()>, stop: CancellationToken) {
+    pub(crate) async fn run(
+        self: Arc<Self>,
+        mut roles: watch::Receiver<()>,
+        stop: CancellationToken,
+    ) {
         let mut entries = self.groups.meta().watch_applied();
         roles.mark_unchanged();
         let lead = async {

@@ -17,7 +17,9 @@ use tokio::time::{sleep, timeout};
 
 use super::{LocalCluster, wait_until};
 use crate::NodeId;
-use crate::executor::{StepBatch, StepRefusal, StepRequest, StepStop, StepTickets, StepTime};
+use crate::executor::{
+    AfterCommit, StepBatch, StepRefusal, StepRequest, StepStop, StepTickets, StepTime,
+};
 use crate::group::Group;
 use crate::limits::{EXECUTOR_TURN, SLOW_STEPS_MAX, STEP_ANSWER_TIME};
 use crate::read::Consistency;
@@ -385,5 +387,40 @@ async fn more_endless_scripts_than_threads_hold_up_no_command_on_another_key() {
     assert_eq!(run_at(&cluster, 1, || build_request(&[2], increment_on_thread)).await, "2");
     drop(release);
     futures::future::join_all(scripts).await;
+    cluster.shutdown().await;
+}
+
+/// An increment that makes the executor itself panic, after the step has run.
+struct PoisonedBatch;
+
+impl StepBatch for PoisonedBatch {
+    fn count(&self) -> usize {
+        1
+    }
+
+    fn list_keys(&self, _: usize) -> Vec<ValueKey> {
+        Vec::new()
+    }
+
+    fn run(&self, _: usize, values: &mut StepValues<'_>, _: &mut StepTime, _: &mut BytesMut) {
+        increment(values);
+    }
+
+    fn refuse(&self, _: &StepRefusal, _: &mut BytesMut) {}
+
+    fn take_after_commit(&self, _: usize, _: &mut BytesMut) -> Option<AfterCommit> {
+        panic!("on purpose")
+    }
+}
+
+#[tokio::test]
+async fn a_panic_of_the_writer_drops_the_open_round_and_the_shard_goes_on() {
+    let (cluster, group) = start_one_shard().await;
+    assert_eq!(increment_at(&cluster, 1, 1).await, "1");
+    let poisoned = StepRequest { steps: Arc::new(PoisonedBatch), ..build_request(&[2], increment) };
+    let answer = group.run_steps(poisoned).await;
+    assert!(answer.replies.is_empty() && answer.stop.is_some(), "{answer:?}");
+    assert!(cluster.node(1).options().tasks.explain_panics().unwrap().contains("`writer`"));
+    assert_eq!(increment_at(&cluster, 1, 3).await, "2");
     cluster.shutdown().await;
 }

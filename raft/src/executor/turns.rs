@@ -218,6 +218,13 @@ impl Executor {
         self.fail_all(StepStop::OutcomeUnknown);
     }
 
+    /// Fails the requests that have begun. A panic may have left their rounds half built.
+    pub(crate) fn recover(&mut self) {
+        self.commit = None;
+        self.is_behind_proposals = false;
+        self.fail_all(StepStop::OutcomeUnknown);
+    }
+
     async fn take_outcome(&mut self) {
         poll_fn(|task| {
             self.poll_commit(task);

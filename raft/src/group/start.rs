@@ -11,6 +11,7 @@ use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
 use switchboard_engine::log::Log;
 use switchboard_engine::{GroupId, META_GROUP, Shard};
+use switchboard_tasks::BackgroundTasks;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -18,6 +19,7 @@ use tokio_util::task::TaskTracker;
 
 use super::Group;
 use super::new_replica::NewReplicaMark;
+use crate::NodeId;
 use crate::admission::DiskAdmission;
 use crate::disk_history::DiskHistory;
 use crate::error::GroupOpenError;
@@ -39,7 +41,6 @@ use crate::read::{FollowerFreshness, ReadBarrier};
 use crate::replica_health::ReplicaHealth;
 use crate::time::clocks::ClusterClocks;
 use crate::time::log_time::LogTime;
-use crate::{NodeId, tasks};
 
 /// A replica that gets entries without a pause looks for a change of its role at this interval.
 const ROLE_CHECK_PAUSE: Duration = Duration::from_millis(5);
@@ -62,6 +63,7 @@ pub(crate) struct GroupParts {
     pub(crate) timing: ElectionTiming,
     pub(crate) hash_interval: Duration,
     pub(crate) role_changes: watch::Sender<()>,
+    pub(crate) tasks: BackgroundTasks,
 }
 
 impl GroupParts {
@@ -80,9 +82,9 @@ impl GroupParts {
 
 async fn start_raft(parts: GroupParts) -> Result<Arc<Group>, GroupOpenError> {
     let GroupParts { id, node_id, log, shard, clocks, transport, .. } = parts;
-    let GroupParts { snapshots, queue_bounds, new_replica, role_changes, .. } = parts;
+    let GroupParts { snapshots, queue_bounds, new_replica, role_changes, tasks, .. } = parts;
     let admission = Arc::new(DiskAdmission::new(log.space().level));
-    let health = Arc::new(ReplicaHealth::new(shard.clone(), parts.hash_interval));
+    let health = Arc::new(ReplicaHealth::new(shard.clone(), parts.hash_interval, tasks.clone()));
     let log_users = TaskTracker::new();
     let mut store = LogStore::new(log.clone(), id, log_users.token())
         .map_err(|source| GroupOpenError::Vote { group: id, source })?;
@@ -127,7 +129,9 @@ async fn start_raft(parts: GroupParts) -> Result<Arc<Group>, GroupOpenError> {
         .map(|raft| GroupRaft::new(raft, parts.timing))
         .map_err(|error| GroupOpenError::Raft { group: id, reason: error.to_string() })?;
     catch_ups_of_machine.get_or_init(|| catch_ups.clone());
-    tasks::spawn(announce_role_changes(raft.clone(), role_changes.clone()));
+    tasks.start("role_changes", (raft.clone(), role_changes.clone()), |(raft, changes)| {
+        announce_role_changes(raft, changes)
+    });
     let applied = notifier.watch_applied();
     let entry_gate = Arc::new(tokio::sync::Mutex::new(()));
     let gate = entry_gate.clone();
@@ -145,7 +149,8 @@ async fn start_raft(parts: GroupParts) -> Result<Arc<Group>, GroupOpenError> {
     let (executor, executor_handle) = Executor::new(leader);
     let executor = (id != META_GROUP).then_some(executor);
     let writer = GroupWriter::new(proposer.clone(), executor, sink);
-    let writer_task = tasks::spawn(log_users.track_future(writer.run()));
+    let writer_task = tasks.new_scope();
+    writer.start(&writer_task);
     Ok(Arc::new(Group {
         executor: executor_handle,
         id,
@@ -154,7 +159,7 @@ async fn start_raft(parts: GroupParts) -> Result<Arc<Group>, GroupOpenError> {
         shard,
         notifier,
         proposer,
-        writer_task: Mutex::new(Some(writer_task)),
+        writer_task,
         log_users,
         admission,
         health,

@@ -52,6 +52,7 @@ pub(super) enum ShardCopyError {
 }
 
 /// Creates and deletes copies on this node's disk, and turns a finished copy into a replica.
+#[derive(Clone)]
 pub(crate) struct CopyInstaller {
     local: Arc<LocalNode>,
     groups: Arc<GroupTable>,

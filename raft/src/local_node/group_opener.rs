@@ -158,6 +158,7 @@ impl GroupOpener {
                 log: self.local.log().clone(),
                 shard,
                 is_restart,
+                tasks: options.tasks.clone(),
                 is_on_event_loop: options.writes_on_runtimes,
                 new_replica,
                 disk_history: self.local.disk_history().clone(),

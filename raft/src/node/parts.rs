@@ -12,16 +12,16 @@ use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use switchboard_engine::owner::{DirectoryKind, open_node_log};
 use switchboard_engine::{CompactionSchedule, META_GROUP, hold_data_dir};
+use switchboard_tasks::BackgroundTasks;
 use tokio::sync::{Notify, watch};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::background::checkpointer::{
     CheckpointPolicy, Checkpointer, Compactor, mark_newest_segment,
 };
 use crate::background::disk_reports::DiskReports;
 use crate::background::failure_watch::find_unreadable_format;
-use crate::background::{
-    self, BackgroundTasks, clock_exchange, failure_watch, heartbeats, scrubber,
-};
+use crate::background::{self, clock_exchange, failure_watch, heartbeats, scrubber};
 use crate::cells::{CellConfirmation, CellService, ReportExchange};
 use crate::disk_history::DiskHistory;
 use crate::error::{NodeFailure, NodeOpenError};
@@ -53,6 +53,7 @@ pub(super) struct NodeParts {
     /// Set by the failure watch.
     pub(super) failure: watch::Sender<Option<NodeFailure>>,
     tasks: BackgroundTasks,
+    _stops_tasks_on_drop: DropGuard,
 }
 
 impl NodeParts {
@@ -87,6 +88,7 @@ impl NodeParts {
         let hand_overs = Arc::new(HandOverMonitor::new(local.clone(), groups.clone()));
         let source =
             Arc::new(CopySource::new(local.clone(), groups.clone(), opener.snapshots().clone()));
+        let tasks = local.options().tasks.new_scope().graceful();
         let parts = Self {
             bootstrap: Bootstrap::new(local.clone(), groups.clone(), opener.clone()),
             placement: Arc::new(placement),
@@ -101,7 +103,8 @@ impl NodeParts {
             health: Arc::default(),
             set_aside: SetAsideCopies::new(local.clone()),
             failure: watch::Sender::new(None),
-            tasks: BackgroundTasks::default(),
+            _stops_tasks_on_drop: tasks.stop_token().drop_guard(),
+            tasks,
             hand_overs,
             local,
             groups,
@@ -114,64 +117,90 @@ impl NodeParts {
         parts
     }
 
+    /// Each run of the task gets a clone of `state` and a token. It must end soon after the token is
+    /// cancelled.
+    fn start_task<S, F>(&self, name: &'static str, state: S, run: fn(S, CancellationToken) -> F)
+    where
+        S: Clone + Send + 'static,
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let stop = self.tasks.stop_token();
+        self.tasks.start(name, state, move |state| run(state, stop.clone()));
+    }
+
     fn start_health_tasks(&self) {
-        let Self { local, groups, health, tasks, .. } = self;
-        tasks.spawn(|stop| {
-            HealthMonitor::new(local.clone(), groups.clone(), health.clone()).run(stop)
+        let Self { local, groups, health, set_aside, .. } = self;
+        let state = (local.clone(), groups.clone(), health.clone());
+        self.start_task("health", state, |(local, groups, health), stop| {
+            HealthMonitor::new(local, groups, health).run(stop)
         });
-        tasks.spawn(|stop| relief::run(groups.clone(), health.clone(), stop));
-        tasks.spawn(|stop| rebuild::run(groups.clone(), health.clone(), stop));
-        tasks.spawn(|stop| self.set_aside.clone().run(groups.clone(), stop));
-        tasks.spawn(|stop| scrubber::run(local.clone(), groups.clone(), stop));
+        let state = (groups.clone(), health.clone());
+        self.start_task("relief", state.clone(), |(groups, health), stop| {
+            relief::run(groups, health, stop)
+        });
+        self.start_task("rebuild", state, |(groups, health), stop| {
+            rebuild::run(groups, health, stop)
+        });
+        self.start_task(
+            "set_aside",
+            (set_aside.clone(), groups.clone()),
+            |(copies, groups), stop| copies.run(groups, stop),
+        );
+        self.start_task("scrubber", (local.clone(), groups.clone()), |(local, groups), stop| {
+            scrubber::run(local, groups, stop)
+        });
     }
 
     fn start_replication_tasks(&self) {
-        let Self { local, groups, health, tasks, .. } = self;
-        tasks.spawn(|stop| self.disk_reports.clone().run(stop));
-        tasks.spawn(|stop| heartbeats::run(groups.clone(), local.options().timing(), stop));
-        let budget = local.log().budget().clone();
-        tasks.spawn(|stop| background::propose_ticks(groups.clone(), budget, stop));
-        tasks.spawn(|stop| {
-            leadership::balance_leaders(local.id(), groups.clone(), health.clone(), stop)
+        let Self { local, groups, health, .. } = self;
+        self.start_task("disk_reports", self.disk_reports.clone(), DiskReports::run);
+        let state = (local.clone(), groups.clone());
+        self.start_task("heartbeats", state.clone(), |(local, groups), stop| {
+            heartbeats::run(groups, local.options().timing(), stop)
         });
-        tasks.spawn(|stop| DiskReplacement::new(local.clone(), groups.clone()).run(stop));
+        self.start_task("ticks", state.clone(), |(local, groups), stop| {
+            background::propose_ticks(groups, local.log().budget().clone(), stop)
+        });
+        let balanced = (local.id(), groups.clone(), health.clone());
+        self.start_task("leader_balance", balanced, |(node_id, groups, health), stop| {
+            leadership::balance_leaders(node_id, groups, health, stop)
+        });
+        self.start_task("disk_replacement", state, |(local, groups), stop| {
+            DiskReplacement::new(local, groups).run(stop)
+        });
     }
 
     fn start_hand_over_tasks(&self, installer: CopyInstaller, source: Arc<CopySource>) {
-        let Self { local, groups, opener, hand_overs, cells, tasks, .. } = self;
-        tasks.spawn(|stop| {
-            ShardCopier::new(local.clone(), groups.clone(), installer, hand_overs.clone(), stop)
-                .run()
+        let Self { local, groups, opener, hand_overs, cells, .. } = self;
+        let state = (local.clone(), groups.clone(), installer, hand_overs.clone());
+        self.start_task("shard_copies", state, |(local, groups, installer, hand_overs), stop| {
+            ShardCopier::new(local, groups, installer, hand_overs, stop).run()
         });
-        tasks.spawn(|stop| StepProposer::new(groups.clone(), hand_overs.clone()).run(source, stop));
+        let state = (groups.clone(), hand_overs.clone(), source);
+        self.start_task("hand_over_steps", state, |(groups, hand_overs, source), stop| {
+            StepProposer::new(groups, hand_overs).run(source, stop)
+        });
         let map = cells.map().clone();
         let reporter = cells.reporter().clone();
         let confirmation = CellConfirmation::new(local, groups.clone(), reporter.clone());
-        tasks.spawn(|stop| confirmation.run(stop));
+        self.start_task("cell_confirmation", Arc::new(confirmation), CellConfirmation::run);
         let exchange = ReportExchange::new(groups.clone(), map, reporter, hand_overs.clone());
-        tasks.spawn(|stop| exchange.run(opener.watch_roles(), stop));
-        tasks.spawn(|stop| self.placement.clone().run(stop));
+        let state = (Arc::new(exchange), opener.watch_roles());
+        self.start_task("cell_reports", state, |(exchange, roles), stop| exchange.run(roles, stop));
+        self.start_task("placement", self.placement.clone(), PlacementFollower::run);
     }
 
     fn start_maintenance_tasks(&self) {
-        let Self { local, groups, opener, failure, tasks, .. } = self;
-        let options = local.options();
-        let log = local.log();
-        let policy = CheckpointPolicy {
-            group_bytes: options.checkpoint_bytes,
-            log_bytes: options.log_bytes_max,
-        };
-        let schedule = CompactionSchedule::new(options.clock.clone(), options.checkpoint_bytes);
-        let compactor = Compactor::new(log.clone(), groups.clone(), schedule);
-        tasks.spawn(|stop| Checkpointer::new(policy, groups.clone()).run(compactor, stop));
-        let clocks = opener.clocks().clone();
-        let transport = options.transport.clone();
-        let roles = opener.watch_roles();
-        tasks.spawn(|stop| {
-            clock_exchange::run(clocks, transport, local.id(), groups.clone(), roles, stop)
+        let Self { local, groups, opener, failure, .. } = self;
+        self.start_task("checkpoints", (local.clone(), groups.clone()), take_checkpoints);
+        let state = (local.clone(), groups.clone(), opener.clocks().clone(), opener.watch_roles());
+        self.start_task("clock_exchange", state, |(local, groups, clocks, roles), stop| {
+            let transport = local.options().transport.clone();
+            clock_exchange::run(clocks, transport, local.id(), groups, roles, stop)
         });
-        tasks.spawn(|stop| {
-            failure_watch::run(log.clone(), groups.clone(), options.formats, failure.clone(), stop)
+        let state = (local.clone(), groups.clone(), failure.clone());
+        self.start_task("failure_watch", state, |(local, groups, failure), stop| {
+            failure_watch::run(local.log().clone(), groups, local.options().formats, failure, stop)
         });
     }
 
@@ -201,6 +230,20 @@ impl NodeParts {
             }
         })
     }
+}
+
+async fn take_checkpoints(
+    (local, groups): (Arc<LocalNode>, Arc<GroupTable>),
+    stop: CancellationToken,
+) {
+    let options = local.options();
+    let policy = CheckpointPolicy {
+        group_bytes: options.checkpoint_bytes,
+        log_bytes: options.log_bytes_max,
+    };
+    let schedule = CompactionSchedule::new(options.clock.clone(), options.checkpoint_bytes);
+    let compactor = Compactor::new(local.log().clone(), groups.clone(), schedule);
+    Checkpointer::new(policy, groups).run(compactor, stop).await;
 }
 
 /// Starts the meta group, and then every other group that has data in the log.

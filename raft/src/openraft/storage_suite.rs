@@ -44,7 +44,7 @@ fn build_stores() -> Result<(LogStore, StateMachine), Box<dyn std::error::Error 
     let snapshots = SnapshotDir::open(files, dir, log.budget().clone())?;
     let in_use = tokio_util::task::TaskTracker::new().token();
     let shard = Arc::new(shard);
-    let health = Arc::new(ReplicaHealth::new(shard.clone(), HASH_INTERVAL));
+    let health = Arc::new(ReplicaHealth::new(shard.clone(), HASH_INTERVAL, Default::default()));
     let machine =
         StateMachine::new(shard, health, notifier, Arc::default(), snapshots, in_use.clone());
     Ok((LogStore::new(log, 1, in_use)?, machine))

@@ -35,6 +35,7 @@ use std::sync::Arc;
 use futures::future::OptionFuture;
 use switchboard_engine::EntryBuilder;
 use switchboard_engine::command::ENTRY_HEAD_BYTES;
+use switchboard_tasks::BackgroundTasks;
 use tokio::task::yield_now;
 use tokio::time::timeout;
 
@@ -92,8 +93,22 @@ impl<S: EntrySink> GroupWriter<S> {
         Self { executor, gatherer, entries }
     }
 
-    /// Ends when the proposer is closed.
-    pub(crate) async fn run(mut self) {
+    /// The task ends when the proposer is closed.
+    pub(crate) fn start(self, tasks: &BackgroundTasks) {
+        let tasks = tasks.graceful();
+        tasks.start_recovering("writer", self, |writer| Box::pin(writer.run()), Self::recover);
+    }
+
+    /// Fails all work after a panic, as after an entry whose outcome is unknown.
+    fn recover(&mut self) {
+        self.entries.fail_all(&NO_LEADER);
+        self.entries.proposer.note_entry_end();
+        if let Some(executor) = &mut self.executor {
+            executor.recover();
+        }
+    }
+
+    async fn run(&mut self) {
         let proposer = self.entries.proposer.clone();
         let mut closed = pin!(proposer.wait_until_closed());
         loop {
@@ -112,7 +127,7 @@ impl<S: EntrySink> GroupWriter<S> {
             self.write_entry().await;
         }
         self.entries.fail_all(&ProposeError::Stopped);
-        if let Some(executor) = self.executor {
+        if let Some(executor) = self.executor.take() {
             executor.stop().await;
         }
     }

@@ -102,15 +102,19 @@ impl Admin {
         let placement = Placement::new(node, &read_points, &members, &statuses, &controller, &lock);
         let bootstrap = Bootstrap::new(replicas, peers, &members, &upgrades, &lock, shards_default);
 
-        shutdown.spawn(members.clone().follow_membership());
-        shutdown.spawn_until_triggered(members.clone().refresh_membership());
-        shutdown.spawn_until_triggered(members.clone().keep_cells_connected());
-        shutdown.spawn_until_triggered(controller.clone().run());
-        let advice = watch_memory_alarm(node.values.clone(), statuses.clone(), controller);
-        shutdown.spawn_until_triggered(advice);
-
-        let shard_load = watch_shard_load(replicas.clone(), node.load.clone(), statuses.clone());
-        shutdown.spawn_until_triggered(shard_load);
+        let tasks = shutdown.background();
+        tasks.graceful().start("membership", members.clone(), Members::follow_membership);
+        tasks.start("membership_refresh", members.clone(), Members::refresh_membership);
+        tasks.start("cell_links", members.clone(), Members::keep_cells_connected);
+        tasks.start("controller", controller.clone(), Controller::run);
+        let state = (node.values.clone(), statuses.clone(), controller);
+        tasks.start("rebalance_advice", state, |(values, statuses, controller)| {
+            watch_memory_alarm(values, statuses, controller)
+        });
+        let state = (replicas.clone(), node.load.clone(), statuses.clone());
+        tasks.start("split_advice", state, |(replicas, load, statuses)| {
+            watch_shard_load(replicas, load, statuses)
+        });
 
         Arc::new(Self {
             replicas: replicas.clone(),

@@ -73,13 +73,19 @@ impl HistoryKeeper {
         if let Err(error) = &loaded {
             tracing::warn!(%error, "this node begins without its events");
         }
+        let tasks = shutdown.background();
         // The file of a later release stays as it is.
         if !matches!(loaded, Err(HistoryFileError::UnknownVersion(_))) {
-            shutdown.spawn(keeper.clone().save_changes(shutdown.clone()));
+            let state = (keeper.clone(), shutdown.clone());
+            tasks
+                .graceful()
+                .start("event_file", state, |(keeper, shutdown)| keeper.save_changes(shutdown));
         }
-        shutdown.spawn_until_triggered(keeper.clone().watch_peers());
-        let observed = observations::record(history.clone(), replicas.clone(), statuses.clone());
-        shutdown.spawn_until_triggered(observed);
+        tasks.start("contacts", keeper.clone(), Self::watch_peers);
+        let state = (history.clone(), replicas.clone(), statuses.clone());
+        tasks.start("observations", state, |(history, replicas, statuses)| {
+            observations::record(history, replicas, statuses)
+        });
         keeper
     }
 

@@ -3,6 +3,7 @@
 mod error;
 mod open_node;
 mod options;
+mod stuck_tasks;
 
 use std::{
     fs,
@@ -72,8 +73,14 @@ async fn launch(
     let address = listener.local_addr().map_err(StoreStartError::cannot_serve)?;
     let credentials = config.accepted.credentials.clone();
     let raft = &config.raft;
-    let peers =
-        PeerNodes::open(raft.node_id, raft.formats, &*raft.files, &raft.data_dir, credentials)?;
+    let peers = PeerNodes::open(
+        raft.node_id,
+        raft.formats,
+        &*raft.files,
+        &raft.data_dir,
+        credentials,
+        raft.tasks.clone(),
+    )?;
     let founding_wait = open_node::founding_wait(&config);
     let defers = founding_wait.is_some();
     let (node, has_founded_alone) = open_node::open_node(&config, &peers, address, defers).await?;
@@ -99,9 +106,10 @@ async fn launch(
     offer_calls(&messaging, &config.local);
 
     let readiness = Readiness::new();
-    store
-        .shutdown
-        .spawn_until_triggered(store.health.clone().keep_readiness_up_to_date(readiness.clone()));
+    let state = (store.health.clone(), readiness.clone());
+    store.shutdown.background().start("readiness", state, |(health, readiness)| {
+        health.keep_readiness_up_to_date(readiness)
+    });
     let mut rpcs = messaging_rpcs(&messaging);
     rpcs.extend(admin_rpcs(&admin));
     let grpc = build_grpc_server(&store, rpcs, &readiness, config.accepted.clone());
@@ -155,11 +163,12 @@ async fn found_unless_claimed(
 }
 
 /// Resolves with the reason when the node cannot continue.
-async fn wait_for_failure(store: &Arc<StoreNode>, yields_to_claims: bool) -> String {
+async fn wait_for_failure(store: &Arc<StoreNode>, admin: &Admin, yields_to_claims: bool) -> String {
     tokio::select! {
         failure = store.replicas.raft().wait_for_failure() => failure.to_string(),
         () = wait_for_log_failure(store.replicas.raft()) => LOG_FAILED.to_owned(),
         conflict = open_node::wait_for_conflict(store, yields_to_claims) => conflict.to_string(),
+        task = stuck_tasks::wait_until_node_must_stop(admin) => task.to_string(),
     }
 }
 
@@ -236,13 +245,15 @@ impl StoreServer {
 
     /// Like [`Self::wait`], but does not watch the gRPC server.
     pub async fn wait_for_node_failure(&self) -> StoreFailure {
-        StoreFailure { reason: wait_for_failure(&self.store, self.yields_to_claims).await }
+        StoreFailure {
+            reason: wait_for_failure(&self.store, &self.admin, self.yields_to_claims).await,
+        }
     }
 
     /// Resolves when the store cannot continue, for example because its disk failed.
     pub async fn wait(&mut self) -> StoreFailure {
         let reason = tokio::select! {
-            reason = wait_for_failure(&self.store, self.yields_to_claims) => reason,
+            reason = wait_for_failure(&self.store, &self.admin, self.yields_to_claims) => reason,
             ended = &mut self.grpc => format!("the gRPC server ended: {ended:?}"),
         };
         self.readiness.stop();

@@ -17,10 +17,9 @@ use foldhash::HashMap;
 use parking_lot::RwLock;
 use switchboard_api::NO_ADDRESS;
 use switchboard_api::v1::{ConnectionRef, GatewayInfo, RelayedItem};
-use switchboard_process::{event_loops, tasks::spawn_until};
+use switchboard_process::{event_loops, tasks::BackgroundTasks};
 use switchboard_transport::{Credentials, InProcessNetwork};
 use tokio::{sync::watch, time::timeout};
-use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::push::StoredItem;
 use self::{
@@ -46,18 +45,18 @@ pub(crate) struct PushDispatcher {
     local: InProcessNetwork,
     metrics: Arc<PushMetrics>,
     notifier: Option<Arc<Notifier>>,
-    stop: CancellationToken,
+    tasks: BackgroundTasks,
 }
 
 impl PushDispatcher {
-    /// Starts a dispatcher whose tasks run until `stop` is cancelled. `notifier` wakes up devices
+    /// Starts a dispatcher that runs until `tasks` are stopped. `notifier` wakes up devices
     /// that turn out not to be connected.
     pub(crate) fn start(
         gateways: GatewayWatch,
         credentials: Credentials,
         local: InProcessNetwork,
         notifier: Option<Arc<Notifier>>,
-        stop: CancellationToken,
+        tasks: BackgroundTasks,
     ) -> Arc<Self> {
         let dispatcher = Arc::new(Self {
             senders: RwLock::new(HashMap::default()),
@@ -66,10 +65,9 @@ impl PushDispatcher {
             local,
             metrics: Arc::new(PushMetrics::new()),
             notifier,
-            stop,
+            tasks,
         });
-        let watching = dispatcher.clone();
-        spawn_until(&dispatcher.stop, async move { watching.watch_gateways().await });
+        dispatcher.tasks.start("gateways", dispatcher.clone(), Self::watch_gateways);
         dispatcher
     }
 
@@ -144,20 +142,27 @@ impl PushDispatcher {
         if let Some(sender) = senders.get(&gateway) {
             return Some(sender.clone());
         }
-        if senders.len() >= GATEWAYS_MAX || self.stop.is_cancelled() {
+        if senders.len() >= GATEWAYS_MAX || self.tasks.stop_token().is_cancelled() {
             return None;
         }
         let sender = Arc::new(PushSender::new(self.metrics.clone(), self.notifier.clone()));
         senders.insert(gateway, sender.clone());
         drop(senders);
-        let dispatcher = self.clone();
-        let running = sender.clone();
-        event_loops::pick().spawn(async move {
-            let stop = dispatcher.stop.clone();
-            let _ = stop.run_until_cancelled(dispatcher.run_sender(gateway, &running)).await;
-            running.close();
-            dispatcher.senders.write().remove(&gateway);
-        });
+        let event_loop = event_loops::pick();
+        let _entered = event_loop.enter();
+        self.tasks.graceful().start_recovering(
+            "push_stream",
+            (self.clone(), sender.clone()),
+            move |(this, sender)| {
+                Box::pin(async move {
+                    let stop = this.tasks.stop_token();
+                    stop.run_until_cancelled(this.run_sender(gateway, sender)).await;
+                    sender.close();
+                    this.senders.write().remove(&gateway);
+                })
+            },
+            |(_, sender)| sender.end_stream(),
+        );
         Some(sender)
     }
 

@@ -100,13 +100,14 @@ impl Notifier {
         let Some(queues) = open_channels(config, &schedule, &store, &tasks)? else {
             return Ok(None);
         };
+        let background = store.background_tasks().until(stop).tracked_by(&tasks);
         let task = WakeUpTask {
             schedule: schedule.clone(),
             store,
             web_push_hosts: config.web_push_hosts.clone(),
             queues,
         };
-        tasks.spawn(stop.clone().run_until_cancelled_owned(task.run()));
+        background.start("wake_ups", Arc::new(task), WakeUpTask::run);
         Ok(Some(Arc::new(Self { schedule, tasks })))
     }
 
@@ -142,28 +143,27 @@ impl Notifier {
 }
 
 impl WakeUpTask {
-    async fn run(self) {
-        let task = Arc::new(self);
+    async fn run(self: Arc<Self>) {
         let slots = PerLane::new(|_| Semaphore::new(LOOKUP_DEVICES_PER_CELL_MAX));
         let mut in_other_cells = JoinSet::new();
         loop {
-            let due = task.schedule.next_due().await;
+            let due = self.schedule.next_due().await;
             if due.is_empty() {
                 in_other_cells.join_all().await;
                 return;
             }
             while in_other_cells.try_join_next().is_some() {}
-            for (lane, due) in task.store.by_lane(due, |due| &due.device.user) {
+            for (lane, due) in self.store.by_lane(due, |due| &due.device.user) {
                 if lane == Lane::HOME {
-                    task.wake_up(due).await;
+                    self.wake_up(due).await;
                 } else if let Ok(slots) = slots.get(lane).try_acquire_many_owned(due.len() as u32) {
-                    let task = task.clone();
+                    let task = self.clone();
                     in_other_cells.spawn(async move {
                         task.wake_up(due).await;
                         drop(slots);
                     });
                 } else {
-                    due.into_iter().for_each(|due| task.postpone_lookup(due));
+                    due.into_iter().for_each(|due| self.postpone_lookup(due));
                 }
             }
         }

@@ -12,7 +12,6 @@ use switchboard_process::{
     grpc::{AcceptedCallers, GrpcOptions, GrpcServer, ReflectionError, with_reflection},
     http,
     metrics::report_health,
-    tasks::{spawn, spawn_until},
     tls::CredentialsError,
     tls::report_expiry,
 };
@@ -125,37 +124,36 @@ fn launch(config: &ChatConfig, local: &InProcessNetwork) -> Result<ChatServer, C
         .with_stream_per_runtime();
     let store = Client::connect(&config.store, options)?;
 
-    let shutdown = Shutdown::new();
+    let shutdown = Shutdown::with_alarm_of(store.background_tasks());
     let stop = CancellationToken::new();
     let readiness = Readiness::new();
     let http_address = http::serve(http_listener, &readiness, Default::default(), &shutdown)?;
-    let alarms = store.alarms();
-    let health = report_health("chat", readiness.clone(), move || alarms.names());
-    spawn_until(&stop, health);
-    let alarms = store.alarms();
-    let set_alarm = move |name, text| alarms.set(name, text);
-    spawn_until(&stop, ports.report_alarm(set_alarm.clone()));
-    spawn_until(&stop, report_expiry(credentials.clone(), None, set_alarm));
+    let tasks = store.background_tasks().until(&stop);
+    tasks.start("metrics", (readiness.clone(), store.alarms()), |(readiness, alarms)| {
+        report_health("chat", readiness, move || alarms.names())
+    });
+    tasks.start("port_alarm", (ports, store.alarms()), |(ports, alarms)| {
+        ports.report_alarm(move |name, text| alarms.set(name, text))
+    });
+    let state = (credentials.clone(), store.alarms());
+    tasks.start("certificate_alarm", state, |(credentials, alarms)| {
+        report_expiry(credentials, None, move |name, text| alarms.set(name, text))
+    });
     let notifier = Notifier::start(&config.push, store.clone(), &stop)?;
-    let events = EventWebhook::start(config)?;
+    let events = EventWebhook::start(config, store.background_tasks())?;
     let gateways = store.watch_gateways(Kind::Gateway);
     let dispatcher = PushDispatcher::start(
         gateways,
         credentials.clone(),
         local.clone(),
         notifier.clone(),
-        stop.clone(),
+        tasks.clone(),
     );
     let inbound = Arc::default();
-    spawn_until(
-        &stop,
-        report_unreachable(
-            store.alarms(),
-            advertise.clone(),
-            dispatcher.clone(),
-            Arc::clone(&inbound),
-        ),
-    );
+    let state = (store.alarms(), advertise.clone(), dispatcher.clone(), Arc::clone(&inbound));
+    tasks.start("reachability", state, |(alarms, advertise, dispatcher, inbound)| {
+        report_unreachable(alarms, advertise, dispatcher, inbound)
+    });
     let router = Router::new(
         config,
         store.clone(),
@@ -173,8 +171,10 @@ fn launch(config: &ChatConfig, local: &InProcessNetwork) -> Result<ChatServer, C
     let shard_map = store.watch_shard_map();
     let registration = Registration::start(store, &name, &advertise, Kind::Chat, Load::default)?;
     let lease = registration.lease();
-    let update = update_readiness(lease.clone(), readiness, stop.clone());
-    spawn(update);
+    let state = (lease.clone(), readiness, stop.clone());
+    tasks.graceful().start("readiness", state, |(lease, readiness, stop)| {
+        update_readiness(lease, readiness, stop)
+    });
     Ok(ChatServer {
         grpc_address,
         http_address,

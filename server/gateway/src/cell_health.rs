@@ -14,7 +14,6 @@ use std::{
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream::FuturesUnordered};
 use switchboard_api::v1::{ItemStatus, Read};
-use switchboard_process::tasks::spawn_until;
 use switchboard_sdk::{Client, Error, Lane, LocatedUsers, PerLane};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -56,9 +55,12 @@ impl CellHealth {
         let probes = PerLane::new(move |lane| {
             let probe = Arc::new(CellProbe::default());
             if lane != Lane::HOME {
-                let client = asking.clone();
-                let running = probe.clone().run(move || ask_cell(client.clone(), lane));
-                spawn_until(&stop, running);
+                let tasks = asking.background_tasks().until(&stop);
+                tasks.start(
+                    "cell_probe",
+                    (probe.clone(), asking.clone()),
+                    move |(probe, client)| probe.run(move || ask_cell(client.clone(), lane)),
+                );
             }
             probe
         });

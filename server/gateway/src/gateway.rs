@@ -70,6 +70,7 @@ impl Gateway {
         stop: &CancellationToken,
     ) -> io::Result<Arc<Self>> {
         let files = Arc::new(FileService::new(&config.attachments, client.clone())?);
+        let tasks = client.background_tasks().until(stop);
         let metrics = Arc::new(GatewayMetrics::new());
         let chat_stream_ended = Arc::default();
         let chat_streams = ChatStreams::start(
@@ -77,13 +78,13 @@ impl Gateway {
             local,
             Arc::clone(&chat_stream_ended),
             metrics.clone(),
-            stop.clone(),
+            &tasks,
         );
         let ack_schedule = AckSchedule::new(Duration::from_millis(config.ack_delay_ms), now());
         Ok(Arc::new(Self {
             files,
             cells: Arc::new(CellHealth::new(client.clone(), stop.clone())),
-            reports: ChatReports::start(chat_streams.clone(), stop),
+            reports: ChatReports::start(chat_streams.clone(), &tasks),
             chat_streams,
             store: Arc::new(StoreRequests::start(
                 client.clone(),
@@ -93,7 +94,7 @@ impl Gateway {
             )),
             ack_schedule,
             alarms: client.alarms(),
-            notices: ReplacementNotifier::start(client, stop.clone()),
+            notices: ReplacementNotifier::start(client, &tasks),
             signals: SignalRelay::start(
                 client,
                 lease.clone(),

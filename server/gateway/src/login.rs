@@ -22,7 +22,6 @@ pub(crate) use self::accept::{accept_quic, accept_tcp};
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use switchboard_process::tasks::spawn;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::{
@@ -71,7 +70,8 @@ impl LoginService {
             LoginAdmission::Waiting(turn) => turn,
         };
         if is_first {
-            spawn(self.clone().release_waiting());
+            let tasks = self.gateway.store.client().background_tasks();
+            tasks.start("login_queue", self.clone(), Self::release_waiting);
         }
         tokio::select! {
             biased;

@@ -22,7 +22,7 @@ use switchboard_api::{
     device::v1::Send,
     v1::{ConnectionChange, ConnectionRef, DeviceRef, GatewayInfo, register_request::Kind},
 };
-use switchboard_process::{event_loops, tasks::spawn};
+use switchboard_process::{event_loops, tasks::BackgroundTasks};
 use switchboard_sdk::{Client, Lane};
 use switchboard_transport::{Credentials, InProcessNetwork, KeepAlive, endpoint};
 use tokio::{runtime::Handle, sync::Notify};
@@ -69,29 +69,29 @@ pub(crate) struct ChatStreams {
 }
 
 impl ChatStreams {
-    /// Watches the list of chat processes until `stop` is cancelled.
+    /// Watches the list of chat processes until `tasks` are stopped.
     pub(crate) fn start(
         client: &Client,
         local: InProcessNetwork,
         broken: Arc<Notify>,
         metrics: Arc<GatewayMetrics>,
-        stop: CancellationToken,
+        tasks: &BackgroundTasks,
     ) -> Arc<Self> {
         let credentials = client.credentials().clone();
         let streams =
             Arc::new(Self { streams: RwLock::default(), broken, metrics, credentials, local });
-        let mut chats = client.watch_gateways(Kind::Chat);
-        let watching = streams.clone();
-        spawn(async move {
-            let mut running = HashMap::new();
-            loop {
-                let list = chats.borrow_and_update().clone();
-                watching.update(&list, &mut running, &stop);
-                tokio::select! {
-                    () = stop.cancelled() => return,
-                    changed = chats.changed() => if changed.is_err() { return },
+        let chats = client.watch_gateways(Kind::Chat);
+        let state = (streams.clone(), chats, HashMap::new(), tasks.clone());
+        tasks.start_borrowing("chats", state, |(streams, chats, running, tasks)| {
+            Box::pin(async move {
+                loop {
+                    let list = chats.borrow_and_update().clone();
+                    streams.update(&list, running, tasks);
+                    if chats.changed().await.is_err() {
+                        return;
+                    }
                 }
-            }
+            })
         });
         streams
     }
@@ -162,7 +162,7 @@ impl ChatStreams {
         self: &Arc<Self>,
         list: &[GatewayInfo],
         running: &mut HashMap<(u32, u64), CancellationToken>,
-        stop: &CancellationToken,
+        tasks: &BackgroundTasks,
     ) {
         running.retain(|key, stream_stop| {
             let is_listed = list.iter().any(|chat| (chat.gateway_id, chat.incarnation) == *key);
@@ -176,7 +176,7 @@ impl ChatStreams {
             if running.contains_key(&key) {
                 continue;
             }
-            let stream_stop = stop.child_token();
+            let stream_stop = tasks.stop_token().child_token();
             running.insert(key, stream_stop.clone());
             let is_local = self.local.has_listener(&chat.address);
             for event_loop in if is_local { event_loops::all() } else { vec![event_loops::pick()] }
@@ -187,21 +187,32 @@ impl ChatStreams {
                     credentials: self.credentials.clone(),
                     local,
                     metrics: self.metrics.clone(),
-                    stop: stream_stop.clone(),
+                    tasks: tasks.until(&stream_stop),
                 })));
                 self.streams.write().push(stream.clone());
-                event_loop.spawn(self.clone().run(stream));
+                let _entered = event_loop.enter();
+                self.start_stream(&stream);
             }
         }
     }
 
-    async fn run(self: Arc<Self>, stream: Arc<ChatStream>) {
-        let on_break = || {
-            self.metrics.routes_broken.increment(1);
-            self.broken.notify_one();
-        };
-        stream.run(on_break).await;
-        self.streams.write().retain(|other| !Arc::ptr_eq(other, &stream));
+    fn start_stream(self: &Arc<Self>, stream: &Arc<ChatStream>) {
+        stream.tasks().graceful().start_recovering(
+            "chat_stream",
+            (self.clone(), stream.clone()),
+            |(this, stream)| {
+                Box::pin(async move {
+                    stream.run(|| this.note_break()).await;
+                    this.streams.write().retain(|other| !Arc::ptr_eq(other, stream));
+                })
+            },
+            |(this, stream)| _ = stream.close(|| this.note_break()),
+        );
+    }
+
+    fn note_break(&self) {
+        self.metrics.routes_broken.increment(1);
+        self.broken.notify_one();
     }
 }
 

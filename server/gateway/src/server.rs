@@ -1,6 +1,6 @@
 //! Starts and stops a gateway process.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use switchboard_api::{
     device::v1::redirect::Reason,
@@ -14,14 +14,14 @@ use switchboard_process::{
     grpc::{AcceptedCallers, GrpcOptions, GrpcServer, ReflectionError, with_reflection},
     http,
     metrics::{report_at_scrapes, report_health},
-    tasks::{spawn_tracked, spawn_until},
+    tasks::BackgroundTasks,
     tls::report_expiry,
 };
 use switchboard_sdk::{Client, ClientOptions, Lease, Load, Registration};
 use switchboard_transport::InProcessNetwork;
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
-use tracing::warn;
+use tracing::{error, warn};
 
 use crate::{
     config::GatewayConfig,
@@ -34,7 +34,8 @@ use crate::{
     sessions::{
         delivery_service::{self, DeliveryServer},
         drain_service::{self, DrainServer},
-        home_redirects, lease,
+        home_redirects,
+        lease::LeaseFollower,
         reconciliation::{self, Reconciler},
         store_requests::BatchClient,
     },
@@ -144,20 +145,24 @@ fn launch(
         .with_credentials(accepted.credentials.clone())
         .with_in_process_network(local.clone());
     let client = Client::connect(&config.store, options.clone())?;
-    let shutdown = Shutdown::new();
+    let shutdown = Shutdown::with_alarm_of(client.background_tasks());
     let stop = CancellationToken::new();
     // Ends the tasks if a later step fails.
     let stop_on_error = stop.clone().drop_guard();
     let readiness = Readiness::new();
     let http_address = http::serve(http_listener, &readiness, pages, &shutdown)?;
     addresses.push(("gateway-http", http_address));
-    let alarms = client.alarms();
-    let set_alarm = move |name, text| alarms.set(name, text);
-    spawn_until(&stop, ports.report_alarm(set_alarm.clone()));
-    let of_devices = listeners.identity.clone();
-    spawn_until(&stop, report_expiry(accepted.credentials.clone(), of_devices, set_alarm));
-    let alarms = client.alarms();
-    spawn_until(&stop, report_health("gateway", readiness.clone(), move || alarms.names()));
+    let tasks = client.background_tasks().until(&stop);
+    tasks.start("port_alarm", (ports, client.alarms()), |(ports, alarms)| {
+        ports.report_alarm(move |name, text| alarms.set(name, text))
+    });
+    let state = (accepted.credentials.clone(), listeners.identity.clone(), client.alarms());
+    tasks.start("certificate_alarm", state, |(credentials, of_devices, alarms)| {
+        report_expiry(credentials, of_devices, move |name, text| alarms.set(name, text))
+    });
+    tasks.start("metrics", (readiness.clone(), client.alarms()), |(readiness, alarms)| {
+        report_health("gateway", readiness, move || alarms.names())
+    });
 
     let connections = Arc::new(ConnectionTable::default());
     let counted = connections.clone();
@@ -188,14 +193,19 @@ fn launch(
         stop: stop.clone(),
     });
     delivery.offer_pushes(local, &advertise);
-    spawn_until(&stop, delivery.clone().serve_local(local_streams));
+    tasks.start_borrowing(
+        "local_streams",
+        (delivery.clone(), local_streams),
+        |(server, streams)| Box::pin(server.serve_local(streams)),
+    );
     let grpc = grpc_server(&gateway, &delivery, &readiness, accepted)?;
     let grpc_failed = grpc.spawn(grpc_listener, &shutdown);
-    let reachability =
-        reachability::run(client.clone(), gateway.clone(), inbound, advertise, readiness.clone());
-    spawn_until(&stop, reachability);
-    spawn_background_tasks(&gateway, client, &stop);
-    let websocket_port = accept_devices(&gateway, listeners, &stop);
+    let state = (client.clone(), gateway.clone(), inbound, advertise, readiness.clone());
+    tasks.start("reachability", state, |(client, gateway, inbound, advertise, readiness)| {
+        reachability::run(client, gateway, inbound, advertise, readiness)
+    });
+    start_background_tasks(&gateway, client, &tasks);
+    let websocket_port = accept_devices(&gateway, listeners, &tasks)?;
     stop_on_error.disarm();
     let server = GatewayServer {
         addresses,
@@ -210,53 +220,75 @@ fn launch(
     Ok(server)
 }
 
-fn spawn_background_tasks(gateway: &Gateway, client: Client, stop: &CancellationToken) {
-    let connections = &gateway.connections;
-    spawn_until(
-        stop,
-        lease::follow(gateway.lease.clone(), connections.clone(), gateway.drain.clone()),
+fn start_background_tasks(gateway: &Arc<Gateway>, client: Client, tasks: &BackgroundTasks) {
+    let Gateway { config, connections, files, .. } = &**gateway;
+    let follower =
+        LeaseFollower::new(gateway.lease.clone(), connections.clone(), gateway.drain.clone());
+    tasks.essential().start_borrowing("fencing", follower, |follower| Box::pin(follower.run()));
+    tasks.start(
+        "home_redirects",
+        (client.clone(), connections.clone()),
+        |(client, connections)| home_redirects::run(client, connections),
     );
-    spawn_until(stop, home_redirects::run(client.clone(), connections.clone()));
-    spawn_until(stop, close_overdue_connections(connections.clone(), gateway.config.keepalive()));
-    gateway.store.spawn_on_loop(stop, |client| charging::run(gateway.user_limits.clone(), client));
-    let sweep_interval = Duration::from_millis(gateway.config.attachments.sweep_ms);
-    spawn_until(stop, gateway.files.clone().sweep_regularly(sweep_interval));
-    spawn_until(stop, gateway.files.clone().check_regularly());
-    spawn_until(stop, gateway.files.clone().store_idle_regularly());
-    let reload_interval = Duration::from_millis(gateway.config.tls_reload_ms);
-    spawn_until(stop, gateway.tokens.clone().keep_keys_current(reload_interval));
-    spawn_until(
-        stop,
+    let keepalive = config.keepalive();
+    tasks.start("idle_connections", connections.clone(), move |connections| {
+        close_overdue_connections(connections, keepalive)
+    });
+    gateway.store.start_on_loop(|client| {
+        tasks.start("charges", (gateway.user_limits.clone(), client), |(limits, client)| {
+            charging::run(limits, client)
+        });
+    });
+    let sweep_interval = Duration::from_millis(config.attachments.sweep_ms);
+    tasks.start("file_sweep", files.clone(), move |files| files.sweep_regularly(sweep_interval));
+    tasks.start("file_checks", files.clone(), |files| files.check_regularly());
+    tasks.start("idle_packs", files.clone(), |files| files.store_idle_regularly());
+    let reload_interval = Duration::from_millis(config.tls_reload_ms);
+    tasks.start("login_keys", gateway.tokens.clone(), move |tokens| {
+        tokens.keep_keys_current(reload_interval)
+    });
+    tasks.start("reconciliation", (gateway.clone(), client), |(gateway, client)| {
         reconciliation::run(
-            Reconciler::new(client, connections.clone(), gateway.metrics.clone()),
+            Reconciler::new(client, gateway.connections.clone(), gateway.metrics.clone()),
             gateway.lease.clone(),
             gateway.chat_stream_ended.clone(),
             Duration::from_millis(gateway.config.reconcile_ms),
-        ),
-    );
+        )
+    });
 }
 
 fn accept_devices(
     gateway: &Arc<Gateway>,
     listeners: Listeners,
-    stop: &CancellationToken,
-) -> Option<WebSocketPort> {
+    tasks: &BackgroundTasks,
+) -> io::Result<Option<WebSocketPort>> {
     let login = LoginService::new(gateway.clone());
     let websocket_port = listeners.tcp.iter().find_map(|it| WebSocketPort::of(&login, it));
-    for listener in listeners.tcp {
+    let accepting = tasks.tracked_by(&gateway.tasks);
+    for mut listener in listeners.tcp {
         let event_loop = event_loops::pick();
         let _entered = event_loop.enter();
-        spawn_tracked(&gateway.tasks, accept_tcp(login.clone(), listener));
+        // The listener moves to the loop of its task, so that no other thread has to notice a device.
+        listener.socket = listener.socket.move_to_current_runtime()?;
+        accepting.start_borrowing(
+            "tcp_listener",
+            (login.clone(), listener),
+            |(login, listener)| Box::pin(accept_tcp(login, listener)),
+        );
     }
     if let Some(listener) = listeners.quic {
-        spawn_tracked(&gateway.tasks, accept_quic(login, listener));
+        accepting.start("quic_listener", (login, listener), |(login, listener)| {
+            accept_quic(login, listener)
+        });
     }
     if let Some(identity) = listeners.identity {
         let interval = Duration::from_millis(gateway.config.tls_reload_ms);
-        spawn_until(stop, identity.clone().reload_on_change(interval));
-        spawn_until(stop, report_at_scrapes(move || GatewayMetrics::report_expiry(&identity)));
+        tasks.start("certificate", identity.clone(), move |it| it.reload_on_change(interval));
+        tasks.start("certificate_metric", identity, |identity| {
+            report_at_scrapes(move || GatewayMetrics::report_expiry(&identity))
+        });
     }
-    websocket_port
+    Ok(websocket_port)
 }
 
 /// Builds the gRPC server with the services that chat processes and operators call.
@@ -301,9 +333,12 @@ impl GatewayServer {
         let _ = self.gateway.store.client().watch_shard_map().wait_for(Option::is_some).await;
     }
 
-    /// Resolves if the gRPC server fails. Otherwise it never resolves.
+    /// Resolves if the gRPC server fails, or an essential task cannot go on.
     pub async fn wait(&self) {
-        self.grpc_failed.cancelled().await;
+        let stuck = self.shutdown.background().wait_for_stuck_task();
+        if let Some(task) = self.grpc_failed.run_until_cancelled(stuck).await {
+            error!("{task}");
+        }
     }
 
     /// Stops the gateway: refuses logins, redirects all devices, applies their acknowledgements and
@@ -326,5 +361,33 @@ impl GatewayServer {
         if !self.shutdown.drain(SHUTDOWN_TIMEOUT).await {
             warn!("shutdown timed out with requests in flight");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_essential_task_that_cannot_go_on_raises_an_alarm_and_ends_the_gateway() {
+        let silent_store = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
+        let config = GatewayConfig {
+            store: vec![silent_store.local_addr().unwrap().to_string()],
+            listen: any_port,
+            listen_tcp: Some(any_port),
+            listen_tls: None,
+            listen_ws: None,
+            listen_quic: None,
+            http: any_port,
+            ..GatewayConfig::default()
+        };
+        let server = start(config).await.unwrap();
+        let tasks = server.gateway.store.client().background_tasks().until(&server.stop);
+        tasks.essential().start("broken", (), |()| async { panic!("on purpose") });
+        server.wait().await;
+        assert!(!server.grpc_failed.is_cancelled());
+        assert!(server.gateway.alarms.names().contains(&"task_failed"));
+        server.shutdown().await;
     }
 }

@@ -54,7 +54,10 @@ impl ChatProcesses {
             next_process: AtomicUsize::new(0),
             announcements,
         });
-        shutdown.spawn_until_triggered(chats.clone().send_announcements(queue));
+        let tasks = shutdown.background();
+        tasks.start_borrowing("announcements", (chats.clone(), queue), |(chats, queue)| {
+            Box::pin(chats.send_announcements(queue))
+        });
         chats
     }
 
@@ -80,7 +83,7 @@ impl ChatProcesses {
         Ok(response)
     }
 
-    async fn send_announcements(self: Arc<Self>, mut queue: mpsc::Receiver<StoredMessage>) {
+    async fn send_announcements(&self, queue: &mut mpsc::Receiver<StoredMessage>) {
         let mut stored = Vec::new();
         while queue.recv_many(&mut stored, ANNOUNCEMENTS_PER_REQUEST_MAX).await > 0 {
             let request = RouteRequest { stored: std::mem::take(&mut stored), ..<_>::default() };

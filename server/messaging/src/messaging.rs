@@ -90,12 +90,15 @@ impl Messaging {
         let chats = ChatProcesses::start(replicas, peers.credentials(), shutdown);
         let connection_feed = ConnectionFeed::start(replicas, peers, &chats, shutdown);
 
-        shutdown.spawn_until_triggered(leases.clone().expire_leases());
-        shutdown
-            .spawn_until_triggered(sweep_ended_sessions(replicas.clone(), connection_feed.clone()));
-        shutdown.spawn_until_triggered(revocations.clone().close_revoked_sessions());
+        let tasks = shutdown.background();
+        tasks.essential().start("leases", leases.clone(), Leases::expire_leases);
+        let state = (replicas.clone(), connection_feed.clone());
+        tasks
+            .start("session_sweep", state, |(replicas, feed)| sweep_ended_sessions(replicas, feed));
+        let close_sessions = Revocations::close_revoked_sessions;
+        tasks.essential().start("revocations", revocations.clone(), close_sessions);
         if options.default_policy == AccessPolicy::AllowedOnly {
-            shutdown.spawn_until_triggered(warn_of_ignored_policy(replicas.clone()));
+            tasks.start("policy_warning", replicas.clone(), warn_of_ignored_policy);
         }
 
         Arc::new(Self {

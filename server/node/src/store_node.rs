@@ -59,7 +59,7 @@ impl StoreNode {
         machine: MachineMemory,
         value_memory_bytes_max: u64,
     ) -> Arc<Self> {
-        let shutdown = Shutdown::new();
+        let shutdown = Shutdown::with_alarm_of(&raft.options().tasks);
         let replicas = Replicas::new(&peers, raft);
         let leaders = Leaders::new(&replicas, &peers);
         let shard_map = ShardMap::new(&replicas, &leaders, &shutdown);
@@ -73,17 +73,22 @@ impl StoreNode {
         let health = NodeHealth::new(&replicas, &peers, &leaders, &holder);
         let load = LoadMonitor::new(&replicas, &peers);
 
-        shutdown.spawn_until_triggered(health.clone().judge_service());
-        shutdown.spawn_until_triggered(budget.clone().enforce());
-        shutdown.spawn_until_triggered(memory.clone().run());
-        shutdown.spawn_until_triggered(rules::keep_up_to_date(replicas.clone()));
-        shutdown.spawn_until_triggered(leaders.clone().poll_leaders());
-        shutdown.spawn_until_triggered(shard_map.clone().publish_shard_map());
-        shutdown.spawn_until_triggered(watches.clone().report_replica_changes());
-        let watched = peers.clone();
-        shutdown.spawn_until_triggered(async move { watched.watch_reachability().await });
-        shutdown.spawn_until_triggered(values.traffic.clone().record(replicas.clone()));
-        shutdown.spawn_until_triggered(load.clone().end_slices());
+        let tasks = shutdown.background();
+        tasks.start("service_state", health.clone(), NodeHealth::judge_service);
+        tasks.start("client_memory", budget.clone(), ClientBudget::enforce);
+        tasks.start("memory", memory.clone(), MemoryWatch::run);
+        tasks.start("rules", replicas.clone(), rules::keep_up_to_date);
+        tasks.start("leaders", leaders.clone(), Leaders::poll_leaders);
+        tasks.start("shard_map", shard_map.clone(), ShardMap::publish_shard_map);
+        tasks.start("replica_changes", watches.clone(), Watches::report_replica_changes);
+        tasks
+            .start_borrowing("reachability", peers.clone(), |it| Box::pin(it.watch_reachability()));
+        tasks.start(
+            "traffic",
+            (values.traffic.clone(), replicas.clone()),
+            |(traffic, replicas)| traffic.record(replicas),
+        );
+        tasks.start("load", load.clone(), LoadMonitor::end_slices);
 
         Arc::new(Self {
             forwarder: Forwarder::new(&replicas, &peers, &leaders, &holder),

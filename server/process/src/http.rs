@@ -46,12 +46,16 @@ pub fn serve(
     metrics::recorder();
     let router = build_router(readiness.clone()).merge(routes).layer(from_fn(track_request));
     let listener = BoundedListener::new(listener, readiness);
-    shutdown.spawn(accept_connections(listener, router, shutdown.clone()));
-    shutdown.spawn_until_triggered(maintain_metrics());
+    let tasks = shutdown.background();
+    let state = (listener, router, shutdown.clone());
+    tasks.start_borrowing("http_listener", state, |(listener, router, shutdown)| {
+        Box::pin(accept_connections(listener, router, shutdown))
+    });
+    tasks.start("metrics_upkeep", (), |()| maintain_metrics());
     Ok(address)
 }
 
-async fn accept_connections(mut listener: BoundedListener, router: Router, shutdown: Shutdown) {
+async fn accept_connections(listener: &mut BoundedListener, router: &Router, shutdown: &Shutdown) {
     let stop = shutdown.token();
     while let Some(stream) = stop.run_until_cancelled(listener.accept()).await {
         shutdown.spawn(serve_connection(stream, router.clone(), stop.clone()));

@@ -1,6 +1,7 @@
 //! Ends a process gracefully at a signal.
 
 use switchboard_service::Shutdown;
+use switchboard_service::tasks::start_thread;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
@@ -26,7 +27,7 @@ pub fn shut_down_on_signals(shutdown: &Shutdown) -> std::io::Result<()> {
         let _entered = runtime.enter();
         Signals::install()
     };
-    let signals = match installed {
+    let mut signals = match installed {
         Ok(signals) => signals,
         Err(error) => {
             // A plain drop of the runtime would panic, because this code runs in a task of
@@ -36,10 +37,7 @@ pub fn shut_down_on_signals(shutdown: &Shutdown) -> std::io::Result<()> {
         }
     };
     let token = shutdown.token();
-    std::thread::Builder::new()
-        .name("signals".to_owned())
-        .spawn(move || runtime.block_on(handle_signals(signals, token)))?;
-    Ok(())
+    start_thread("signals", move || runtime.block_on(handle_signals(&mut signals, &token)))
 }
 
 struct Signals {
@@ -76,7 +74,7 @@ impl Signals {
 /// Cancels `token` at the first signal. Exits the process at the second signal or after
 /// `SHUTDOWN_MAX`. Does not return: in a normal shutdown, the process exits while this function
 /// waits for the second signal.
-async fn handle_signals(mut signals: Signals, token: CancellationToken) {
+async fn handle_signals(signals: &mut Signals, token: &CancellationToken) {
     let signal = signals.next().await;
     tracing::info!(signal, "shutting down");
     token.cancel();

@@ -92,20 +92,32 @@ pub(crate) fn follow(server: &RespServer) -> Arc<KeyEventTask> {
         _stop: stop.clone().drop_guard(),
     });
     *running = Arc::downgrade(&task);
-    server.store.shutdown.spawn(stop.run_until_cancelled_owned(async move {
-        let mut letters = Bytes::new();
-        loop {
-            let ended = publish_removals(&store, &channels, &has_started, &mut letters).await;
-            tracing::debug!(?ended, "events of keys are interrupted");
-            if has_started.is_cancelled() && !letters.is_empty() {
-                // The next subscriber starts a new task, and waits until that follows the removals.
-                *channels.key_events.lock() = Weak::new();
-                return channels.close_subscribers(|kind, name, _| may_match(kind, name));
-            }
+    let tasks = store.shutdown.background().until(&stop);
+    let state = (store, channels, has_started, Bytes::new());
+    tasks.start_borrowing("key_events", state, |(store, channels, has_started, letters)| {
+        Box::pin(publish_until_gap(store, channels, has_started, letters))
+    });
+    task
+}
+
+/// Closes the subscribers once they may have missed an event, also after a panic.
+async fn publish_until_gap(
+    store: &StoreNode,
+    channels: &Channels,
+    has_started: &CancellationToken,
+    letters: &mut Bytes,
+) {
+    let has_gap = |letters: &Bytes| has_started.is_cancelled() && !letters.is_empty();
+    while !has_gap(letters) {
+        let ended = publish_removals(store, channels, has_started, letters).await;
+        tracing::debug!(?ended, "events of keys are interrupted");
+        if !has_gap(letters) {
             tokio::time::sleep(RETRY_AFTER).await;
         }
-    }));
-    task
+    }
+    // The next subscriber starts a new task, and waits until that follows the removals.
+    *channels.key_events.lock() = Weak::new();
+    channels.close_subscribers(|kind, name, _| may_match(kind, name));
 }
 
 /// Keeps `letters` at the setting as it was last read.

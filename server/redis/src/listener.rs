@@ -1,10 +1,10 @@
 //! Accepts the connections of Redis clients.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, ops::RangeFrom, sync::Arc, time::Duration};
 
 use switchboard_node::StoreNode;
 use switchboard_process::{
-    connections::{Admission, PortRule},
+    connections::{Admission, LimitedListener, PortRule},
     event_loops,
     tls::Identity,
 };
@@ -60,47 +60,55 @@ impl RespListener {
     /// Serves until the shutdown. Returns the bound address.
     pub fn start(self, store: &Arc<StoreNode>) -> io::Result<SocketAddr> {
         let address = self.listener.local_addr()?;
-        let stop = store.shutdown.token();
+        let tasks = store.shutdown.background();
         let mut tls = None;
         if let Some(identity) = self.identity.clone() {
             tls = Some(
                 Arc::new(identity.server_config_with_tls12().map_err(io::Error::other)?).into(),
             );
-            let reload = identity.reload_on_change(RESP_CERTIFICATE_CHECK_INTERVAL);
-            store.shutdown.spawn(stop.clone().run_until_cancelled_owned(reload));
+            tasks.start("redis_certificate", identity, |identity| {
+                identity.reload_on_change(RESP_CERTIFICATE_CHECK_INTERVAL)
+            });
         }
         if let Some(passwords) = self.passwords.clone() {
-            store.shutdown.spawn_until_triggered(passwords.reload_on_change());
+            tasks.start("redis_passwords", passwords, RespPasswords::reload_on_change);
         }
-        store.shutdown.spawn(stop.run_until_cancelled_owned(self.accept(
-            store.clone(),
-            address.port(),
-            tls,
-        )));
-        Ok(address)
-    }
-
-    async fn accept(self, store: Arc<StoreNode>, port: u16, tls: Option<TlsAcceptor>) {
         let listener = store.health.ports.limit(self.listener, PORT_RULE);
         let stats = CommandStats::new(commands::list_names(), store.values.clone());
         let server = RespServer::new(
-            store,
+            store.clone(),
             self.needs_key,
             self.passwords,
-            port,
+            address.port(),
             listener.limit().clone(),
             self.order,
             stats,
         );
-        server.store.shutdown.spawn_until_triggered(close_during_outages(server.clone()));
-        for id in 1.. {
+        tasks.start("redis_outages", server.clone(), close_during_outages);
+        let acceptor = RespAcceptor { listener, server, tls, client_ids: 1.. };
+        tasks.start_borrowing("redis_listener", acceptor, |acceptor| Box::pin(acceptor.run()));
+        Ok(address)
+    }
+}
+
+struct RespAcceptor {
+    listener: LimitedListener,
+    server: Arc<RespServer>,
+    tls: Option<TlsAcceptor>,
+    client_ids: RangeFrom<i64>,
+}
+
+impl RespAcceptor {
+    async fn run(&mut self) {
+        let Self { listener, server, tls, client_ids } = self;
+        for id in client_ids {
             let event_loop = event_loops::pick();
             let (socket, address, admission) =
                 event_loops::accept_for(&event_loop, listener.accept()).await;
             if let Admission::Spare(spare) = admission {
                 server.totals.rejected_connections.add(1);
                 listener.limit().note_full();
-                let refusal = refuse(socket, tls.clone(), explain_refusal(&server));
+                let refusal = refuse(socket, tls.clone(), explain_refusal(server));
                 event_loop.spawn(async move {
                     tokio::select! {
                         _ = refusal => {}

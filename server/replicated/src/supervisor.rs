@@ -191,6 +191,7 @@ impl NodeClientSlot {
         let node = server.node();
         let options = ClientOptions::default()
             .with_in_process_network(local)
+            .with_alarm_of(&node.replicas.raft().options().tasks)
             .with_own_node(server.pipe_connector().clone(), node.shutdown.token());
         let address = node.replicas.raft().options().address.clone();
         Self { address, options, runtime: Handle::current(), client: OnceLock::new() }

@@ -211,11 +211,13 @@ impl GrpcServer {
         let token = shutdown.token();
         let ended = failed.clone();
         shutdown.spawn(async move {
+            // A guard also reports a panic.
+            let reports_failure = ended.drop_guard();
             if let Err(error) = self.serve(listener, token.clone()).await {
                 tracing::error!(%error, "gRPC server failed");
             }
-            if !token.is_cancelled() {
-                ended.cancel();
+            if token.is_cancelled() {
+                reports_failure.disarm();
             }
         });
         failed

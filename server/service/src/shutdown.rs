@@ -9,7 +9,7 @@ use tokio_util::{
     task::{TaskTracker, task_tracker::TaskTrackerToken},
 };
 
-use crate::tasks::spawn_boxed_tracked;
+use crate::tasks::{BackgroundTasks, spawn_boxed_tracked};
 
 /// A cancellation token, and the tasks that end after it is cancelled.
 ///
@@ -24,16 +24,31 @@ use crate::tasks::spawn_boxed_tracked;
 /// assert!(shutdown.drain(std::time::Duration::from_secs(5)).await);
 /// # });
 /// ```
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Shutdown {
     token: CancellationToken,
     tasks: TaskTracker,
+    background: BackgroundTasks,
+}
+
+impl Default for Shutdown {
+    fn default() -> Self {
+        Self::with_alarm_of(&BackgroundTasks::default())
+    }
 }
 
 impl Shutdown {
     /// Creates a shutdown that has not begun.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Like [`Self::new`]. The background tasks share the alarm of `others`.
+    pub fn with_alarm_of(others: &BackgroundTasks) -> Self {
+        let token = CancellationToken::new();
+        let tasks = TaskTracker::new();
+        let background = others.until(&token).tracked_by(&tasks);
+        Self { token, tasks, background }
     }
 
     /// Returns the token that is cancelled when the shutdown begins.
@@ -56,15 +71,15 @@ impl Shutdown {
         self.token.cancelled()
     }
 
-    /// Spawns a task that [`Shutdown::drain`] waits for. Its output is dropped.
+    /// Spawns the task of a request, which [`Shutdown::drain`] waits for. Its output is dropped.
     pub fn spawn(&self, task: impl Future + Send + 'static) -> JoinHandle<()> {
         spawn_boxed_tracked(&self.tasks, Box::pin(task.map(drop)))
     }
 
-    /// Spawns a task that is dropped when the shutdown begins, whatever it waits for. Other servers may
-    /// stop at the same time, so that their answers never come.
-    pub fn spawn_until_triggered(&self, task: impl Future + Send + 'static) {
-        self.spawn(self.token().run_until_cancelled_owned(task));
+    /// Starts tasks that are dropped when the shutdown begins, whatever they wait for. Other servers
+    /// may stop at the same time, so that their answers never come.
+    pub fn background(&self) -> &BackgroundTasks {
+        &self.background
     }
 
     /// Returns a guard. [`Shutdown::drain`] waits until the guard is dropped.
@@ -98,7 +113,7 @@ mod tests {
     #[tokio::test]
     async fn a_background_task_that_waits_for_ever_does_not_delay_the_shutdown() {
         let shutdown = Shutdown::new();
-        shutdown.spawn_until_triggered(std::future::pending::<()>());
+        shutdown.background().start("idle", (), |()| std::future::pending());
         shutdown.trigger();
         assert!(shutdown.drain(Duration::from_secs(60)).await);
     }

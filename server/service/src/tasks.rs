@@ -1,20 +1,19 @@
-//! Starts tasks that live long or are rare.
+//! Starts tasks: [`BackgroundTasks`] for those that live long, and functions for rare requests.
 //!
 //! Tokio compiles several kilobytes of code for each type of future that it spawns. These functions
 //! box the future, so all their tasks share that code.
 
 use futures::future::BoxFuture;
 use tokio::task::JoinHandle;
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::task::TaskTracker;
+
+pub use switchboard_tasks::{
+    BackgroundTasks, StuckTask, TASK_ALARM, TASK_ALARM_DURATION, start_thread,
+};
 
 /// Spawns a task on the current runtime.
 pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     spawn_boxed(Box::pin(task))
-}
-
-/// Spawns a task that is dropped when `stop` is cancelled.
-pub fn spawn_until(stop: &CancellationToken, task: impl Future<Output = ()> + Send + 'static) {
-    spawn_boxed_until(stop.clone(), Box::pin(task));
 }
 
 /// Spawns a task that `tracker` waits for.
@@ -24,12 +23,6 @@ pub fn spawn_tracked(tracker: &TaskTracker, task: impl Future<Output = ()> + Sen
 
 fn spawn_boxed(task: BoxFuture<'static, ()>) -> JoinHandle<()> {
     tokio::spawn(task)
-}
-
-fn spawn_boxed_until(stop: CancellationToken, task: BoxFuture<'static, ()>) {
-    spawn(async move {
-        stop.run_until_cancelled(task).await;
-    });
 }
 
 pub(crate) fn spawn_boxed_tracked(

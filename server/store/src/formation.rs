@@ -24,6 +24,7 @@ use crate::{
 /// This node has begun to found a cluster.
 const FOUNDING_FILE: MarkerFile = MarkerFile("founding");
 
+#[derive(Clone)]
 pub(crate) struct ClusterFounder {
     admin: Arc<Admin>,
     peers: Vec<v1::NodeInfo>,

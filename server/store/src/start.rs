@@ -115,7 +115,9 @@ async fn launch(
     }
     switchboard_redis::enable_executors(server.node());
     let founder = ClusterFounder::new(server.admin(), &config);
-    server.node().shutdown.spawn_until_triggered(founder.run(server.has_founded_alone()));
+    let has_founded_alone = server.has_founded_alone();
+    let tasks = server.node().shutdown.background();
+    tasks.start("founding", founder, move |founder| founder.run(has_founded_alone));
 
     let local_access = LocalAccess::new(http_address, config.credentials.are_set());
     let served = serve_http(&mut server, http_listener, local_access, environment.pages);
@@ -192,9 +194,10 @@ fn serve_http(
     server.add_address("store-http", listener.local_addr()?);
     let node = server.node();
     let statuses = &server.admin().statuses;
-    let metrics = report_metrics(server.admin().clone(), server.readiness().clone());
-    node.shutdown.spawn_until_triggered(metrics);
-    node.shutdown.spawn_until_triggered(report_view(server.admin().clone()));
+    let tasks = node.shutdown.background();
+    let state = (server.admin().clone(), server.readiness().clone());
+    tasks.start("metrics", state, |(admin, readiness)| report_metrics(admin, readiness));
+    tasks.start("cluster_metrics", server.admin().clone(), report_view);
     let operator_routes = operator_routes::bind_routes(server.admin());
     let api =
         http_router(&node.values, server.messaging(), &node.budget, local_access, operator_routes);

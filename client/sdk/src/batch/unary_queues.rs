@@ -57,7 +57,7 @@ impl ClientCore {
         let _entered = self.runtime.enter();
         let core = self.clone();
         let send = move |parameters, items| send(core.clone(), parameters, items);
-        ItemQueue::start_unary(self.options.deadline, node.stop.clone(), send)
+        ItemQueue::start_unary(self.options.deadline, &self.options.tasks.until(&node.stop), send)
     }
 
     async fn send_queued_claims(

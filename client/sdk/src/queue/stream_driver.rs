@@ -18,12 +18,12 @@ use switchboard_api::{
         client::{self, OutgoingRequests},
     },
 };
+use switchboard_tasks::BackgroundTasks;
 use switchboard_transport::{
     Backoff, InProcessNetwork, RequestQueue as _, SharedConnection, StreamService, open_stream,
     pass_on_responses, run_until_ended, was_never_sent,
 };
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 use tonic::{Status, client::Grpc, transport::Channel};
 use tracing::debug;
 
@@ -59,21 +59,24 @@ pub(crate) trait StreamedCall: Sized + 'static {
     fn read_results(response: Self::Response, items: usize) -> Result<Self::Results, Error>;
     fn has_unavailable(results: &Self::Results) -> bool;
 
-    /// Starts the driver on the current runtime. It runs until `options.stop` is cancelled.
+    /// Starts the driver on the current runtime. It runs until `options.tasks` are stopped.
     fn start_queue(connection: Arc<SharedConnection>, options: DriverOptions) -> StreamQueue<Self> {
         let queue = CallQueue::new(Self::ITEMS_MAX, REQUESTS_IN_FLIGHT_MAX);
-        let driven = queue.clone();
-        let closer = queue.close_on_drop();
-        let stop = options.stop.clone();
-        tokio::spawn(async move {
-            tokio::select! {
-                biased;
-                () = stop.cancelled() => {}
-                () = expire_batches::<Self>(&driven, options.deadline) => {}
-                () = keep_stream_open::<Self>(&driven, &connection, options) => {}
-            }
-            drop(closer);
-        });
+        let tasks = options.tasks.clone();
+        tasks.start_recovering(
+            "call_stream",
+            (queue.clone(), connection, options, queue.close_on_drop()),
+            |(queue, connection, options, _)| {
+                Box::pin(async move {
+                    tokio::select! {
+                        biased;
+                        () = expire_batches::<Self>(queue, options.deadline) => {}
+                        () = keep_stream_open::<Self>(queue, connection, options.clone()) => {}
+                    }
+                })
+            },
+            |(queue, ..)| queue.fail_all(&error::no_answer()),
+        );
         queue
     }
 }
@@ -92,7 +95,7 @@ pub(crate) struct DriverOptions {
     pub(crate) backoff: Backoff,
     pub(crate) health: Arc<ObservedHealth>,
     pub(crate) local: InProcessNetwork,
-    pub(crate) stop: CancellationToken,
+    pub(crate) tasks: BackgroundTasks,
 }
 
 async fn expire_batches<C: StreamedCall>(queue: &StreamQueue<C>, deadline: Duration) {

@@ -117,7 +117,7 @@ async fn an_expired_batch_fails_no_later_call_and_none_without_a_deadline() {
 #[tokio::test(start_paused = true)]
 async fn simultaneous_items_share_a_unary_call() {
     let send = |_, items: Vec<u32>| async move { Ok(vec![items.len() as u32; items.len()]) };
-    let queue = EchoQueue::start_unary(DEADLINE, CancellationToken::new(), send);
+    let queue = EchoQueue::start_unary(DEADLINE, &BackgroundTasks::default(), send);
     for ticket in Vec::from_iter((0..100).map(|item| queue.push_item(0, item).unwrap())) {
         assert_eq!(ticket.wait_for_result().await, Ok(100));
     }
@@ -125,7 +125,7 @@ async fn simultaneous_items_share_a_unary_call() {
 
 #[tokio::test(start_paused = true)]
 async fn the_wait_behind_other_batches_counts_towards_the_deadline() {
-    let queue = EchoQueue::start_unary(DEADLINE, CancellationToken::new(), |_, _| pending());
+    let queue = EchoQueue::start_unary(DEADLINE, &BackgroundTasks::default(), |_, _| pending());
     let called_at = Instant::now();
     for _ in 0..UNARY_BATCHES_IN_FLIGHT_MAX {
         push(&queue, 0, &[LARGE]).unwrap();
@@ -134,10 +134,21 @@ async fn the_wait_behind_other_batches_counts_towards_the_deadline() {
     assert_eq!(called_at.elapsed().as_secs(), DEADLINE.as_secs());
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_panic_of_the_driver_fails_its_calls_and_later_calls_succeed() {
+    let tasks = BackgroundTasks::default();
+    let send = |_, items: Vec<u32>| async move { Ok(vec![12 / items[0]]) };
+    let queue = EchoQueue::start_unary(DEADLINE, &tasks, send);
+    assert!(queue.push_item(0, 0).unwrap().wait_for_result().await.is_err());
+    assert_eq!(queue.push_item(0, 3).unwrap().wait_for_result().await, Ok(4));
+    assert!(tasks.explain_panics().is_some());
+}
+
 #[tokio::test]
 async fn a_stopped_queue_fails_its_calls_and_takes_no_more() {
     let stop = CancellationToken::new();
-    let queue = EchoQueue::start_unary(Duration::MAX, stop.clone(), |_, _| pending());
+    let tasks = BackgroundTasks::default().until(&stop);
+    let queue = EchoQueue::start_unary(Duration::MAX, &tasks, |_, _| pending());
     let ticket = push(&queue, 0, &[1]).unwrap();
     stop.cancel();
     assert!(ticket.wait().await.is_err());

@@ -46,9 +46,8 @@ impl RemoteGateway {
         let registered = async {
             let registration = gateway.start_registration()?;
             let mut failure = registration.watch_failure();
-            let task = registration_task::run(gateway.clone(), registration, publisher);
+            registration_task::start(gateway.clone(), registration, publisher);
             let core = gateway.store.client.core();
-            gateway.store.spawn(core.gateway_tasks.track_future(task));
             let is_rejection = |it: &Option<Error>| it.as_ref().is_some_and(Error::is_rejected);
             tokio::select! {
                 held = gateway.wait_for_lease() => return held.map(drop),

@@ -40,7 +40,7 @@ use tokio::{
     sync::Notify,
     time::{Instant, sleep, sleep_until, timeout},
 };
-use tokio_util::task::AbortOnDropHandle;
+use tokio_util::sync::DropGuard;
 use tonic::{Code, Status};
 
 use self::{look_up_queue::LookUpJob, old_node::OldNodeWatch, table::PresenceTable};
@@ -57,7 +57,7 @@ type PresenceResponses = BoxStream<'static, Result<WatchPresenceResponse, Status
 /// The task ends when this is dropped.
 pub(super) struct RemotePresence {
     shared: Arc<SharedPresence>,
-    _task: AbortOnDropHandle<()>,
+    _stops_task_on_drop: DropGuard,
 }
 
 impl RemotePresence {
@@ -70,15 +70,20 @@ impl RemotePresence {
         });
         // Made here, so that it also closes a table whose task is never polled.
         let closer = TableCloser(shared.clone());
-        let task = store.spawn(async move {
-            let shared = &closer.0;
-            tokio::select! {
-                () = shared.store.client.core().stopped() => {}
-                () = shared.keep_following() => {}
-                () = shared.keep_locating() => {}
-            }
-        });
-        Self { shared, _task: AbortOnDropHandle::new(task) }
+        let core = store.client.core();
+        let stop = core.stop.child_token();
+        let _entered = core.runtime.enter();
+        core.options.tasks.until(&stop).start_recovering(
+            "presence",
+            closer,
+            |TableCloser(shared)| {
+                Box::pin(async move {
+                    tokio::join!(shared.keep_following(), shared.keep_locating());
+                })
+            },
+            |TableCloser(shared)| shared.recover(),
+        );
+        Self { shared, _stops_task_on_drop: stop.drop_guard() }
     }
 }
 
@@ -142,6 +147,14 @@ impl SharedPresence {
     }
 
     /// Keeps a stream open while a user is watched. Does not return.
+    /// Forgets the stream and the look-ups that a panic has dropped.
+    fn recover(&self) {
+        self.table.end_stream(PresenceTable::end_stream);
+        self.change_table(|table| {
+            table.look_ups.repeat_all(|user| self.store.client.lane_of(user))
+        });
+    }
+
     async fn keep_following(&self) {
         loop {
             while self.has_no_user() {

@@ -1,6 +1,6 @@
 //! Tests of the client with an in-memory store that can fail between storing and answering.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -330,6 +330,24 @@ async fn a_registration_is_renewed_and_repeated_after_its_incarnation_ended() {
 
     registration.deregister().await;
     gateways.wait_for(|live| live.is_empty()).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_registration_that_panics_gives_up_its_lease_and_registers_again() {
+    let store = FakeStore::with_lease(3_000).await;
+    let client = connect(&store);
+    let has_panicked = AtomicBool::new(false);
+    let load = move || {
+        assert!(has_panicked.swap(true, Ordering::Relaxed), "on purpose");
+        Load::default()
+    };
+    let registration =
+        Registration::start(client.clone(), "g", "127.0.0.1:1", Kind::Gateway, load).unwrap();
+    let mut lease = registration.lease();
+    let first = *lease.wait_for(|it| it.incarnation > 0 && !it.is_held()).await.unwrap();
+    assert_eq!(client.alarms().names(), ["task_failed"]);
+    let second = *lease.wait_for(|it| it.reconnect_budget_per_s == 77).await.unwrap();
+    assert!(second.is_held() && second.incarnation > first.incarnation);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

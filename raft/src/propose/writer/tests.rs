@@ -213,7 +213,7 @@ async fn run_two_callers(gatherer: Option<Gatherer>) -> usize {
     let proposer = new_proposer(BOUNDS);
     let sink = TestSink { commit_time: Duration::from_millis(4), ..TestSink::new(100) };
     let writer = GroupWriter::new(proposer.clone(), None, sink.clone());
-    tokio::spawn(GroupWriter { gatherer, ..writer }.run());
+    GroupWriter { gatherer, ..writer }.start(&BackgroundTasks::default());
     let call = async |first_pause_ms| {
         tokio::time::sleep(Duration::from_millis(first_pause_ms)).await;
         for number in 0..40 {

@@ -23,6 +23,7 @@ use switchboard_node::{
     StoreNode, describe_alarm, estimate_memory, hex, node_infos,
 };
 use switchboard_raft::{CatchUpPhase, CatchUpProgress, NodeId};
+use switchboard_service::tasks::TASK_ALARM;
 use switchboard_service::{
     CertificateDates, connections::CONNECTIONS_ALARM, explain_nearest_expiry, unix_seconds,
 };
@@ -225,6 +226,8 @@ impl NodeStatuses {
         alarms.extend(self.replicas.raft().health().iter().filter_map(describe_alarm));
         alarms.extend(self.replicas.explain_idle_cell().map(|text| ("cell", text)));
         alarms.extend(self.list_memory_alarms());
+        let panics = self.replicas.raft().options().tasks.explain_panics();
+        alarms.extend(panics.map(|text| (TASK_ALARM, text)));
         alarms.extend(self.health.ports.explain_full().map(|text| (CONNECTIONS_ALARM, text)));
         let expiry = explain_nearest_expiry(&self.certificates(), unix_seconds());
         alarms.extend(expiry.map(|text| ("certificate", text)));

@@ -171,10 +171,15 @@ impl PushSender {
                 }
                 Err(status) => debug!(address, %status, "stream to gateway not opened"),
             }
-            self.is_open.store(false, Ordering::Relaxed);
-            self.wake_up(self.source.end_stream(PushQueue::take_in_flight));
+            self.end_stream();
             sleep(backoff.next()).await;
         }
+    }
+
+    /// Gives up the pushes in flight, and wakes up their devices instead.
+    pub(super) fn end_stream(&self) {
+        self.is_open.store(false, Ordering::Relaxed);
+        self.wake_up(self.source.end_stream(PushQueue::take_in_flight));
     }
 
     async fn open(

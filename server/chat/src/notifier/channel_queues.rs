@@ -3,7 +3,10 @@
 use std::{future::Future, sync::Arc};
 
 use switchboard_api::v1::forget_push_token_request;
-use switchboard_process::{tasks::spawn_tracked, telemetry::LogThrottle};
+use switchboard_process::{
+    tasks::{BackgroundTasks, spawn_tracked},
+    telemetry::LogThrottle,
+};
 use switchboard_sdk::Client;
 use tokio::sync::{
     Semaphore,
@@ -52,13 +55,14 @@ pub(super) fn open_channels(
     config: &PushConfig,
     schedule: &Arc<SharedSchedule>,
     store: &Client,
-    tasks: &TaskTracker,
+    tracker: &TaskTracker,
 ) -> Result<Option<ChannelQueues>, NotifierStartError> {
     let keys = [&config.vapid_key_file, &config.apns.key_file, &config.fcm.service_account_file];
     if config.webhook.is_none() && keys.iter().all(|key| key.is_none()) {
         return Ok(None);
     }
     let ChannelSenders { webhook, web_push, native } = ChannelSenders::open(config, schedule)?;
+    let tasks = &store.background_tasks().tracked_by(tracker);
     let handler = |name, metrics: &ChannelMetrics| {
         Arc::new(AnswerHandler {
             schedule: schedule.clone(),
@@ -122,7 +126,7 @@ impl AnswerHandler {
 fn start_webhook_queue(
     sender: WebhookSender,
     handler: Arc<AnswerHandler>,
-    tasks: &TaskTracker,
+    tasks: &BackgroundTasks,
 ) -> WakeUpQueue<WakeUp> {
     let sender = Arc::new(sender);
     let send = move |wake_ups: Vec<WakeUp>| {
@@ -142,7 +146,7 @@ fn start_webhook_queue(
 fn start_web_push_queue(
     sender: Arc<WebPushSender>,
     handler: Arc<AnswerHandler>,
-    tasks: &TaskTracker,
+    tasks: &BackgroundTasks,
 ) -> WakeUpQueue<WebPushRequest> {
     let send = move |requests: Vec<WebPushRequest>| {
         let sender = sender.clone();
@@ -160,7 +164,7 @@ fn start_web_push_queue(
 fn start_native_queue(
     sender: Arc<NativeSender>,
     handler: Arc<AnswerHandler>,
-    tasks: &TaskTracker,
+    tasks: &BackgroundTasks,
 ) -> WakeUpQueue<WakeUp> {
     let throttle = Arc::new(LogThrottle::new(REQUEST_WARNING_INTERVAL));
     let send = move |wake_ups: Vec<WakeUp>| {
@@ -191,7 +195,7 @@ impl<T: Send + 'static> WakeUpQueue<T> {
     /// Starts a task that calls `send` with up to `batch_max` wake-ups, for at most `in_flight_max`
     /// batches at a time. The task ends when the queue is dropped and empty.
     pub(super) fn start<F>(
-        tasks: &TaskTracker,
+        tasks: &BackgroundTasks,
         in_flight_max: usize,
         batch_max: usize,
         send: impl Fn(Vec<T>) -> F + Send + 'static,
@@ -199,22 +203,24 @@ impl<T: Send + 'static> WakeUpQueue<T> {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let (sender, mut queue) = mpsc::channel(WAKE_UPS_QUEUED_MAX);
-        let tracker = tasks.clone();
-        spawn_tracked(tasks, async move {
-            let permits = Arc::new(Semaphore::new(in_flight_max));
-            // A batch is taken only when it can be sent. So batches grow while the server is slow.
-            while let Ok(permit) = permits.clone().acquire_owned().await {
-                let mut batch = Vec::new();
-                if queue.recv_many(&mut batch, batch_max).await == 0 {
-                    return;
+        let (sender, queue) = mpsc::channel(WAKE_UPS_QUEUED_MAX);
+        let permits = Arc::new(Semaphore::new(in_flight_max));
+        let state = (queue, permits, send, tasks.tracker().clone());
+        tasks.start_borrowing("wake_up_queue", state, move |(queue, permits, send, tracker)| {
+            Box::pin(async move {
+                // A batch is taken only when it can be sent. So batches grow while the server is slow.
+                while let Ok(permit) = permits.clone().acquire_owned().await {
+                    let mut batch = Vec::new();
+                    if queue.recv_many(&mut batch, batch_max).await == 0 {
+                        return;
+                    }
+                    let request = send(batch);
+                    spawn_tracked(tracker, async move {
+                        request.await;
+                        drop(permit);
+                    });
                 }
-                let request = send(batch);
-                spawn_tracked(&tracker, async move {
-                    request.await;
-                    drop(permit);
-                });
-            }
+            })
         });
         Self { sender }
     }
@@ -242,16 +248,18 @@ mod tests {
         let gate_copy = gate.clone();
         let batch_counter = batches.clone();
         let item_counter = items.clone();
-        let queue = WakeUpQueue::start(&tasks, IN_FLIGHT_MAX, 100, move |batch: Vec<usize>| {
-            let gate = gate_copy.clone();
-            let batch_counter = batch_counter.clone();
-            let item_counter = item_counter.clone();
-            async move {
-                batch_counter.fetch_add(1, Ordering::Relaxed);
-                item_counter.fetch_add(batch.len(), Ordering::Relaxed);
-                let _ = gate.acquire().await;
-            }
-        });
+        let background = BackgroundTasks::default().tracked_by(&tasks);
+        let queue =
+            WakeUpQueue::start(&background, IN_FLIGHT_MAX, 100, move |batch: Vec<usize>| {
+                let gate = gate_copy.clone();
+                let batch_counter = batch_counter.clone();
+                let item_counter = item_counter.clone();
+                async move {
+                    batch_counter.fetch_add(1, Ordering::Relaxed);
+                    item_counter.fetch_add(batch.len(), Ordering::Relaxed);
+                    let _ = gate.acquire().await;
+                }
+            });
         // Each of these wake-ups becomes a batch of its own.
         for n in 0..IN_FLIGHT_MAX {
             assert!(queue.push(n).is_ok());

@@ -14,7 +14,9 @@ use serde::Serialize;
 use switchboard_api::v1::{
     ConnectionChange, DeviceRef, ItemStatus, enqueue_request, enqueue_response,
 };
-use switchboard_process::{http_client::tls_config, tasks::spawn_tracked, telemetry::LogThrottle};
+use switchboard_process::{
+    http_client::tls_config, tasks::BackgroundTasks, telemetry::LogThrottle,
+};
 use tokio::{
     sync::mpsc::{self, error::TrySendError},
     time::timeout,
@@ -107,7 +109,10 @@ impl std::fmt::Debug for EventWebhook {
 
 impl EventWebhook {
     /// Starts the task that sends events. Returns `None` if no webhook is configured.
-    pub(crate) fn start(config: &ChatConfig) -> Result<Option<Arc<Self>>, NotifierStartError> {
+    pub(crate) fn start(
+        config: &ChatConfig,
+        background: &BackgroundTasks,
+    ) -> Result<Option<Arc<Self>>, NotifierStartError> {
         let Some(url) = &config.events.webhook else { return Ok(None) };
         let Some(path) = &config.events.webhook_secret_file else { return Ok(None) };
         describe_metrics();
@@ -115,7 +120,12 @@ impl EventWebhook {
         let tasks = TaskTracker::new();
         let sender = open_sender(config, url, path, shutdown.clone())?;
         let (queue, events) = mpsc::channel(EVENTS_QUEUED_MAX);
-        spawn_tracked(&tasks, send_events(events, sender, shutdown.clone()));
+        let state = (events, sender, shutdown.clone());
+        background.tracked_by(&tasks).start_borrowing(
+            "events",
+            state,
+            |(events, sender, shutdown)| Box::pin(send_events(events, sender, shutdown)),
+        );
         let dropped = outcome_counter("dropped");
         let throttle = LogThrottle::new(REQUEST_WARNING_INTERVAL);
         Ok(Some(Arc::new(Self { queue, dropped, throttle, shutdown, tasks })))
@@ -216,9 +226,9 @@ fn open_sender(
 }
 
 async fn send_events(
-    mut events: mpsc::Receiver<BackEndEvent>,
-    sender: WebhookSender,
-    shutdown: CancellationToken,
+    events: &mut mpsc::Receiver<BackEndEvent>,
+    sender: &WebhookSender,
+    shutdown: &CancellationToken,
 ) {
     let sent = outcome_counter("sent");
     let failed = outcome_counter("failed");

@@ -191,7 +191,7 @@ impl RunningServer for switchboard_gateway::GatewayServer {
 
     async fn wait(&mut self) -> String {
         switchboard_gateway::GatewayServer::wait(self).await;
-        "one of its listeners stopped; see the log".to_owned()
+        "a listener or an essential task stopped; see the log".to_owned()
     }
 
     async fn shutdown(self) {

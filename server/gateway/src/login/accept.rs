@@ -26,7 +26,7 @@ use tokio::{
     runtime::Handle,
     time::{Instant, timeout, timeout_at},
 };
-use tracing::{debug, error};
+use tracing::debug;
 
 use super::{
     LoginService,
@@ -49,13 +49,8 @@ use crate::{
 const WEBSOCKET_PREFIX: &[u8] = b"GE";
 
 /// Accepts connections until the gateway shuts down.
-pub(crate) async fn accept_tcp(login: Arc<LoginService>, listener: Listener) {
-    let Listener { name, socket, protocol } = listener;
-    // The listener moves to the event loop of this task, so that no other thread has to notice a device.
-    let socket = match socket.move_to_current_runtime() {
-        Ok(socket) => socket,
-        Err(error) => return error!(%error, listener = name, "cannot accept connections"),
-    };
+pub(crate) async fn accept_tcp(login: &Arc<LoginService>, listener: &Listener) {
+    let Listener { socket, protocol, .. } = listener;
     loop {
         let event_loop = event_loops::pick();
         let (stream, address, admission) = tokio::select! {
@@ -64,7 +59,7 @@ pub(crate) async fn accept_tcp(login: Arc<LoginService>, listener: Listener) {
         };
         let task_login = login.clone();
         let protocol = protocol.clone();
-        spawn_login(&login, &event_loop, socket.limit(), admission, move |room| async move {
+        spawn_login(login, &event_loop, socket.limit(), admission, move |room| async move {
             handle_tcp_connection(&task_login, stream, address, protocol, room).await;
         });
     }

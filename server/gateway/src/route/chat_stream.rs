@@ -18,14 +18,14 @@ use switchboard_api::{
         chat_service_client::ChatServiceClient,
     },
 };
-use switchboard_process::tasks::spawn;
+use switchboard_process::tasks::BackgroundTasks;
 use switchboard_sdk::Lane;
 use switchboard_transport::{
     Backoff, Credentials, InProcessNetwork, RequestSource, StreamService, pass_on_responses,
     run_until_ended,
 };
 use tokio::{runtime, sync::Notify, time::sleep};
-use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tracing::{debug, info};
 
@@ -50,8 +50,8 @@ pub(super) struct ChatTarget {
     /// `Some` if the chat runs in this process, with the event loop of both ends of the stream.
     pub(super) local: Option<(InProcessNetwork, runtime::Id)>,
     pub(super) metrics: Arc<GatewayMetrics>,
-    /// Cancelled when the store no longer lists the process.
-    pub(super) stop: CancellationToken,
+    /// Stopped when the store no longer lists the process.
+    pub(super) tasks: BackgroundTasks,
 }
 
 /// The handle through which connections use the stream.
@@ -116,10 +116,18 @@ impl ChatStream {
         let stream = Arc::new(Self::new(self.target.clone()));
         // Open the queue now, so that the first batches wait for the connection instead of failing.
         stream.source.with_queue(RouteQueue::open);
-        let running = stream.clone();
         // No `on_break` is needed: if the chat process dies, the home cell's stream reports that.
-        spawn(async move { running.run(|| {}).await });
+        self.tasks().graceful().start_recovering(
+            "chat_stream",
+            stream.clone(),
+            |stream| Box::pin(stream.run(|| {})),
+            |stream| _ = stream.close(|| {}),
+        );
         stream
+    }
+
+    pub(super) fn tasks(&self) -> &BackgroundTasks {
+        &self.target.tasks
     }
 
     fn submit(&self, batch: RouteBatch) {
@@ -141,7 +149,7 @@ impl ChatStream {
     }
 
     /// Sends the answers that no other request has taken along in time.
-    async fn release_answers(&self) {
+    async fn release_answers(self: Arc<Self>) {
         loop {
             self.answer_queued.notified().await;
             sleep(RECEIPT_ANSWER_WAIT_MAX).await;
@@ -162,16 +170,12 @@ impl ChatStream {
     /// Connects, and reconnects until the target is stopped. Calls `on_break` each time an open
     /// stream ends.
     pub(super) async fn run(self: &Arc<Self>, on_break: impl Fn()) {
-        let ChatTarget { address, stop, .. } = &*self.target;
+        let address = &self.target.address;
+        let stop = self.tasks().stop_token();
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         loop {
             let end = stop.run_until_cancelled(self.exchange()).await;
-            let was_live = self.is_live.swap(false, Ordering::AcqRel);
-            self.wants_connection_reports.store(false, Ordering::Relaxed);
-            if was_live {
-                on_break();
-            }
-            drop(self.source.end_stream(RouteQueue::close));
+            let was_live = self.close(&on_break);
             let end = end.map(|status| status.to_string());
             if was_live {
                 backoff.reset();
@@ -183,6 +187,17 @@ impl ChatStream {
                 return;
             }
         }
+    }
+
+    /// Fails the items of a stream that has ended. If it was open, calls `on_break` and returns true.
+    pub(super) fn close(&self, on_break: impl Fn()) -> bool {
+        let was_live = self.is_live.swap(false, Ordering::AcqRel);
+        self.wants_connection_reports.store(false, Ordering::Relaxed);
+        if was_live {
+            on_break();
+        }
+        drop(self.source.end_stream(RouteQueue::close));
+        was_live
     }
 
     /// Opens a stream and forwards its replies to the connections. Returns the reason why the
@@ -197,8 +212,10 @@ impl ChatStream {
         info!(address = self.target.address, "chat stream open");
         let overdue = self.source.response_overdue(ROUTE_STALL_MAX, RouteQueue::waiting_since);
         // A task of its own, so that its timer does not poll the stream.
-        let this = self.clone();
-        let _releasing = AbortOnDropHandle::new(spawn(async move { this.release_answers().await }));
+        let stream_end = CancellationToken::new();
+        let tasks = self.tasks().until(&stream_end);
+        tasks.start("receipt_answers", self.clone(), Self::release_answers);
+        let _ends_task_on_drop = stream_end.drop_guard();
         run_until_ended(stream, overdue).await
     }
 
@@ -251,7 +268,7 @@ mod tests {
             credentials: Credentials::default(),
             local: Some((network, runtime::Handle::current().id())),
             metrics: Arc::new(GatewayMetrics::new()),
-            stop: CancellationToken::new(),
+            tasks: BackgroundTasks::default(),
         })));
         let running = stream.clone();
         tokio::spawn(async move { running.run(|| {}).await });

@@ -93,8 +93,8 @@ impl DeliveryServer {
 
     /// Serves the streams that a chat in this process opens.
     pub(crate) async fn serve_local(
-        self: Arc<Self>,
-        mut streams: mpsc::Receiver<LocalStream<DeliverRequest, DeliverResponse>>,
+        &self,
+        streams: &mut mpsc::Receiver<LocalStream<DeliverRequest, DeliverResponse>>,
     ) {
         while let Some(LocalStream { requests, responses }) = streams.recv().await {
             let event_loop = event_loops::pick();

@@ -8,10 +8,9 @@ use std::collections::HashMap;
 use switchboard_api::v1::{
     DeliverRequest, GatewayInfo, SessionInfo, deliver_request::Replaced, register_request::Kind,
 };
-use switchboard_process::tasks::spawn;
+use switchboard_process::tasks::BackgroundTasks;
 use switchboard_sdk::Client;
 use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::peer_gateway::{PeerGateway, gateway_of};
@@ -33,34 +32,10 @@ pub(crate) struct ReplacementNotifier {
 }
 
 impl ReplacementNotifier {
-    pub(crate) fn start(client: &Client, stop: CancellationToken) -> Self {
-        let (queue, mut notices) = mpsc::channel(NOTICES_QUEUED_MAX);
-        let mut gateways = client.watch_gateways(Kind::Gateway);
-        let credentials = client.credentials().clone();
-        spawn(async move {
-            let send_notices = async {
-                let mut peers: HashMap<String, mpsc::Sender<Replaced>> = HashMap::new();
-                let mut batch = Vec::new();
-                while notices.recv_many(&mut batch, NOTICES_BATCH_MAX).await > 0 {
-                    let has_changed = gateways.has_changed().unwrap_or(false);
-                    let gateways = gateways.borrow_and_update().clone();
-                    if has_changed {
-                        peers.retain(|address, _| gateways.iter().any(|it| it.address == *address));
-                    }
-                    let by_address = group_by_address(&gateways, std::mem::take(&mut batch));
-                    for (address, replaced) in by_address {
-                        let queue = peers.entry(address).or_insert_with_key(|address| {
-                            start_sender(PeerGateway::new(address.clone(), credentials.clone()))
-                        });
-                        for notice in replaced {
-                            if queue.try_send(notice).is_err() {
-                                GatewayMetrics::count_dropped("notice", 1);
-                            }
-                        }
-                    }
-                }
-            };
-            let _ = stop.run_until_cancelled(send_notices).await;
+    pub(crate) fn start(client: &Client, tasks: &BackgroundTasks) -> Self {
+        let (queue, notices) = mpsc::channel(NOTICES_QUEUED_MAX);
+        tasks.start_borrowing("notices", (client.clone(), notices), |(client, notices)| {
+            Box::pin(route_notices(client, notices))
         });
         Self { queue }
     }
@@ -73,20 +48,49 @@ impl ReplacementNotifier {
     }
 }
 
-/// Sends notices to another gateway until the returned queue is dropped.
-fn start_sender(mut peer: PeerGateway) -> mpsc::Sender<Replaced> {
-    let (queue, mut notices) = mpsc::channel(NOTICES_QUEUED_MAX);
-    spawn(async move {
-        let mut batch = Vec::new();
-        while notices.recv_many(&mut batch, NOTICES_BATCH_MAX).await > 0 {
-            let replaced = std::mem::take(&mut batch);
-            let request = DeliverRequest { id: 1, replaced, ..DeliverRequest::default() };
-            if let Err(status) = peer.send(request).await {
-                debug!(%status, "notice of replaced sessions failed");
+/// Passes each notice to the queue of its gateway.
+async fn route_notices(client: &Client, notices: &mut mpsc::Receiver<ReplacementNotice>) {
+    let mut gateways = client.watch_gateways(Kind::Gateway);
+    let mut peers: HashMap<String, mpsc::Sender<Replaced>> = HashMap::new();
+    let mut batch = Vec::new();
+    while notices.recv_many(&mut batch, NOTICES_BATCH_MAX).await > 0 {
+        let has_changed = gateways.has_changed().unwrap_or(false);
+        let gateways = gateways.borrow_and_update().clone();
+        if has_changed {
+            peers.retain(|address, _| gateways.iter().any(|it| it.address == *address));
+        }
+        for (address, replaced) in group_by_address(&gateways, std::mem::take(&mut batch)) {
+            let queue = peers.entry(address).or_insert_with_key(|it| start_sender(client, it));
+            for notice in replaced {
+                if queue.try_send(notice).is_err() {
+                    GatewayMetrics::count_dropped("notice", 1);
+                }
             }
         }
-    });
+    }
+}
+
+/// Sends notices to another gateway until the returned queue is dropped.
+fn start_sender(client: &Client, address: &str) -> mpsc::Sender<Replaced> {
+    let (queue, notices) = mpsc::channel(NOTICES_QUEUED_MAX);
+    let peer = PeerGateway::new(address.to_owned(), client.credentials().clone());
+    client.background_tasks().start_borrowing(
+        "peer_notices",
+        (peer, notices),
+        |(peer, notices)| Box::pin(send_notices(peer, notices)),
+    );
     queue
+}
+
+async fn send_notices(peer: &mut PeerGateway, notices: &mut mpsc::Receiver<Replaced>) {
+    let mut batch = Vec::new();
+    while notices.recv_many(&mut batch, NOTICES_BATCH_MAX).await > 0 {
+        let replaced = std::mem::take(&mut batch);
+        let request = DeliverRequest { id: 1, replaced, ..DeliverRequest::default() };
+        if let Err(status) = peer.send(request).await {
+            debug!(%status, "notice of replaced sessions failed");
+        }
+    }
 }
 
 /// Groups notices by the address of the gateway that holds the session. Drops the notices for ended

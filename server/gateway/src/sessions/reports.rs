@@ -13,9 +13,8 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use switchboard_api::v1::{ConnectionChange, DeviceRef};
-use switchboard_process::tasks::spawn;
+use switchboard_process::tasks::BackgroundTasks;
 use tokio::{sync::mpsc, time::sleep};
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     clock::unix_ms,
@@ -43,20 +42,19 @@ impl<T: Send + 'static> ReportQueue<T> {
     fn start(
         kind: &'static str,
         pause: Duration,
-        stop: CancellationToken,
+        tasks: &BackgroundTasks,
         send: impl Fn(&mut Vec<T>) -> bool + Send + Sync + 'static,
     ) -> Self {
-        let (queue, mut reports) = mpsc::channel(REPORTS_QUEUED_MAX);
-        spawn(async move {
-            let send_reports = async {
+        let (queue, reports) = mpsc::channel(REPORTS_QUEUED_MAX);
+        tasks.start_borrowing("reports", (reports, send), move |(reports, send)| {
+            Box::pin(async move {
                 let mut batch = Vec::new();
                 while reports.recv_many(&mut batch, ROUTE_ITEMS_MAX).await > 0 {
                     while !send(&mut batch) {
                         sleep(pause).await;
                     }
                 }
-            };
-            let _ = stop.run_until_cancelled(send_reports).await;
+            })
         });
         Self { kind, queue }
     }
@@ -78,19 +76,16 @@ pub(crate) struct ChatReports {
 }
 
 impl ChatReports {
-    pub(crate) fn start(chats: Arc<ChatStreams>, stop: &CancellationToken) -> Arc<Self> {
+    pub(crate) fn start(chats: Arc<ChatStreams>, tasks: &BackgroundTasks) -> Arc<Self> {
         let missing = chats.clone();
         let connecting = chats.clone();
         Arc::new(Self {
             chats,
             reported_waits: Mutex::default(),
-            missed_messages: ReportQueue::start(
-                "report",
-                RETRY_MAX,
-                stop.clone(),
-                move |devices| missing.report_missed_messages(devices),
-            ),
-            connections: ReportQueue::start("event", RETRY_MIN, stop.clone(), move |changes| {
+            missed_messages: ReportQueue::start("report", RETRY_MAX, tasks, move |devices| {
+                missing.report_missed_messages(devices)
+            }),
+            connections: ReportQueue::start("event", RETRY_MIN, tasks, move |changes| {
                 connecting.report_connection_changes(changes)
             }),
         })

@@ -24,7 +24,6 @@ use switchboard_api::{
         check_access_request, deliver_request, register_request::Kind,
     },
 };
-use switchboard_process::tasks::{spawn, spawn_until};
 use switchboard_sdk::{Client, Lease, PerLane};
 use tokio::{
     sync::{mpsc, watch},
@@ -81,7 +80,10 @@ impl SignalRelay {
                 metrics: counting.clone(),
                 peers: HashMap::new(),
             };
-            spawn_until(&stop, router.run(signals));
+            let tasks = locating.background_tasks().until(&stop);
+            tasks.start_borrowing("signals", (router, signals), |(router, signals)| {
+                Box::pin(router.run(signals))
+            });
             queue
         });
         Self { client: client.clone(), queues, metrics }
@@ -110,7 +112,7 @@ struct SignalRouter {
 }
 
 impl SignalRouter {
-    async fn run(mut self, mut signals: mpsc::Receiver<QueuedSignal>) {
+    async fn run(&mut self, signals: &mut mpsc::Receiver<QueuedSignal>) {
         let mut gateway_changes = self.client.watch_gateways(Kind::Gateway);
         let mut gateways = gateway_changes.borrow_and_update().clone();
         let mut batch = Vec::new();
@@ -182,7 +184,11 @@ impl SignalRouter {
         let queue = self.peers.entry(gateway.address.clone()).or_insert_with(|| {
             let (queue, signals) = mpsc::channel(SIGNALS_PER_GATEWAY_MAX);
             let peer = PeerGateway::new(gateway.address.clone(), self.client.credentials().clone());
-            spawn(forward_signals(peer, signals, self.metrics.clone()));
+            let tasks = self.client.background_tasks();
+            let state = (peer, signals, self.metrics.clone());
+            tasks.start_borrowing("peer_signals", state, |(peer, signals, metrics)| {
+                Box::pin(forward_signals(peer, signals, metrics))
+            });
             queue
         });
         if queue.try_send(signal).is_err() {
@@ -193,9 +199,9 @@ impl SignalRouter {
 
 /// Sends signals to another gateway until their queue is dropped.
 async fn forward_signals(
-    mut peer: PeerGateway,
-    mut queue: mpsc::Receiver<deliver_request::Signal>,
-    metrics: Arc<GatewayMetrics>,
+    peer: &mut PeerGateway,
+    queue: &mut mpsc::Receiver<deliver_request::Signal>,
+    metrics: &GatewayMetrics,
 ) {
     let mut batch = Vec::new();
     while queue.recv_many(&mut batch, SIGNALS_BATCH_MAX).await > 0 {

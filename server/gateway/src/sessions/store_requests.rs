@@ -9,7 +9,7 @@ use switchboard_api::v1::{
     DeviceRef, FetchRequest, ItemStatus, Read, ack_request, claim_response, locate_response,
     release_request,
 };
-use switchboard_process::{event_loops, tasks::spawn_until};
+use switchboard_process::event_loops;
 use switchboard_sdk::{
     Client, ClientOptions, Error, Lane, PerLane,
     session_calls::{PendingClaim, SessionCalls, SessionClaim},
@@ -80,14 +80,11 @@ impl StoreRequests {
         Self { client, batches, lanes, busy_key_requests: Semaphore::new(BUSY_KEY_REQUESTS_MAX) }
     }
 
-    /// Runs a task that calls the store often on the loop of the batches, with their client.
-    pub(crate) fn spawn_on_loop<F: Future<Output = ()> + Send + 'static>(
-        &self,
-        stop: &CancellationToken,
-        task: impl FnOnce(Client) -> F,
-    ) {
+    /// The tasks that `start` starts run on the loop of the batches. It gets their client, for tasks
+    /// that call the store often.
+    pub(crate) fn start_on_loop(&self, start: impl FnOnce(Client)) {
         let _entered = self.batches.event_loop.enter();
-        spawn_until(stop, task(self.batches.client.clone()));
+        start(self.batches.client.clone());
     }
 
     fn lane_of(&self, device: Option<&DeviceRef>) -> Arc<LaneRequests> {

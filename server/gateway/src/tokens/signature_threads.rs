@@ -1,9 +1,10 @@
 //! Threads that verify the signatures of login tokens, so that the event loop stays free for the
 //! messages of other devices (`docs/design/messenger.md#connections`).
 
-use std::{io, sync::Arc, thread};
+use std::{io, sync::Arc};
 
 use parking_lot::Mutex;
+use switchboard_process::tasks::start_thread;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{claims::TokenGrant, refusal::TokenRefusal};
@@ -35,7 +36,7 @@ impl SignatureThreads {
         let checks = Arc::new(Mutex::new(checks));
         for _ in 0..threads {
             let checks = checks.clone();
-            thread::Builder::new().name("signatures".into()).spawn(move || run_checks(&checks))?;
+            start_thread("signatures", move || run_checks(&checks))?;
         }
         Ok(Self { queue })
     }

@@ -50,6 +50,7 @@ pub(crate) struct Listener {
     pub(crate) protocol: ListenerProtocol,
 }
 
+#[derive(Clone)]
 pub(crate) struct QuicListener {
     pub(crate) endpoint: quinn::Endpoint,
     pub(crate) limit: Arc<PortLimit>,

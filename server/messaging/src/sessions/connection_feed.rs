@@ -37,7 +37,7 @@ use tokio::{
     },
     time::{sleep, timeout},
 };
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::sync::DropGuard;
 use tonic::Code;
 
 use self::queue::UnreportedEvents;
@@ -87,9 +87,8 @@ impl ConnectionFeed {
             webhooks: WebhookChats::new(replicas, chats),
             feeds: Mutex::default(),
         });
-        let running = feed.clone();
-        shutdown.spawn_until_triggered(async move {
-            tokio::join!(running.follow_replicas(), running.webhooks.ask_new_chats());
+        shutdown.background().start("connection_feeds", feed.clone(), |feed| async move {
+            tokio::join!(feed.follow_replicas(), feed.webhooks.ask_new_chats());
         });
         feed
     }
@@ -147,12 +146,14 @@ impl ConnectionFeed {
             events: Mutex::new(UnreportedEvents::new(applied_index(replica))),
             has_events: Notify::new(),
         });
-        let stop = CancellationToken::new();
+        let stop = self.shutdown.token().child_token();
         feeds.insert(replica.id(), (feed.clone(), stop.clone().drop_guard()));
-        let this = self.clone();
-        self.shutdown.spawn_until_triggered(async move {
-            let run = async { tokio::join!(feed.read_entries(entries), this.report_events(&feed)) };
-            stop.run_until_cancelled(run).await;
+        let tasks = self.shutdown.background().until(&stop);
+        let state = (self.clone(), feed, entries);
+        tasks.start_borrowing("connection_events", state, |(this, feed, entries)| {
+            Box::pin(async move {
+                tokio::join!(feed.read_entries(entries), this.report_events(feed));
+            })
         });
     }
 
@@ -194,7 +195,7 @@ impl ReplicaFeed {
     }
 
     /// Returns when the replica is removed.
-    async fn read_entries(&self, mut entries: Receiver<Arc<AppliedEntry>>) {
+    async fn read_entries(&self, entries: &mut Receiver<Arc<AppliedEntry>>) {
         let Some(mut applied) = self.replica.upgrade().map(|it| it.watch_applied()) else { return };
         let mut import_count = self.replica.upgrade().map_or(0, |it| it.shard().import_count());
         while let Some(replica) = self.replica.upgrade() {

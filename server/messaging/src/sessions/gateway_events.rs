@@ -107,7 +107,6 @@ impl GatewayEvents {
         let journal = Arc::new(Mutex::new(ChangeJournal::new(replica)));
         journals.insert(shard, Arc::downgrade(&journal));
         let owned = journal.clone();
-        let stop = self.shutdown.token();
         let follow = async move {
             loop {
                 let read_until_removed = async {
@@ -122,9 +121,7 @@ impl GatewayEvents {
                 }
             }
         };
-        self.shutdown.spawn(async move {
-            stop.run_until_cancelled(follow).await;
-        });
+        self.shutdown.background().start_once("change_journal", follow);
         journal
     }
 

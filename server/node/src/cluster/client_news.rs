@@ -134,8 +134,11 @@ impl ClientNews {
             announcements: Mutex::default(),
             publications: Mutex::default(),
         });
-        shutdown.spawn_until_triggered(news.clone().report_misses());
-        shutdown.spawn_until_triggered(news.clone().watch_leaders(leaders.clone()));
+        let tasks = shutdown.background();
+        tasks.start("missed_news", news.clone(), Self::report_misses);
+        tasks.start("publishers", (news.clone(), leaders.clone()), |(news, leaders)| {
+            news.watch_leaders(leaders)
+        });
         news
     }
 

@@ -49,6 +49,7 @@ use switchboard_raft::{
     TransportError,
 };
 use switchboard_service::budget::reserve_reply;
+use switchboard_service::tasks::BackgroundTasks;
 use switchboard_transport::{Credentials, InboundStreams};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
@@ -75,6 +76,7 @@ pub struct PeerNodes {
     /// Stops all peer connections. Cancelled only after the server has shut down, because calls
     /// that are still draining need the other nodes.
     stop: CancellationToken,
+    tasks: BackgroundTasks,
     /// The lock is never held during I/O.
     table: RwLock<PeerTable>,
     cells: CellConnections,
@@ -122,6 +124,7 @@ impl PeerNodes {
         files: &dyn Files,
         data_dir: &Path,
         credentials: Credentials,
+        tasks: BackgroundTasks,
     ) -> Result<Arc<Self>, MembershipFileError> {
         let membership = Membership::load(files, data_dir)?.map(Arc::new);
         Ok(Arc::new(Self {
@@ -129,6 +132,7 @@ impl PeerNodes {
             formats,
             credentials,
             stop: CancellationToken::new(),
+            tasks,
             table: RwLock::new(PeerTable { membership, ..PeerTable::default() }),
             members_changed: watch::Sender::new(()),
             cells: CellConnections::default(),
@@ -236,9 +240,10 @@ impl PeerNodes {
                     own_cluster: self.own_cluster.clone(),
                     credentials: self.credentials.clone(),
                 };
+                let tasks = self.tasks.until(&stop);
                 let mut urgent = target.clone();
                 urgent.hello.urgent = true;
-                let start = |target: &PeerTarget| PeerLink::start(target.clone(), stop.clone());
+                let start = |target: &PeerTarget| PeerLink::start(target.clone(), &tasks);
                 Arc::new(PeerLinks {
                     member: member.clone(),
                     entries: start(&target),

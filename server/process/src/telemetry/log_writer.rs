@@ -18,6 +18,8 @@ use std::{
     time::Duration,
 };
 
+use switchboard_service::tasks::start_thread;
+
 use crate::limits::LOG_LINES_MAX;
 
 /// How long a log line may wait if it follows another one closely.
@@ -42,13 +44,11 @@ impl LogWriter {
     ///
     /// # Errors
     /// When the thread cannot be started.
-    pub(crate) fn start(out: impl Write + Send + 'static) -> io::Result<Self> {
+    pub(crate) fn start(mut out: impl Write + Send + 'static) -> io::Result<Self> {
         let (queue, commands) = sync_channel(LOG_LINES_MAX);
         let dropped_lines = Arc::new(AtomicU64::new(0));
         let counter = dropped_lines.clone();
-        std::thread::Builder::new()
-            .name("log".to_owned())
-            .spawn(move || write_lines(out, &commands, &counter))?;
+        start_thread("log", move || write_lines(&mut out, &commands, &counter))?;
         Ok(Self { queue, dropped_lines })
     }
 

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Request, Uri, header};
 use serde_json::{Value, json};
+use switchboard_service::tasks::start_thread;
 use switchboard_service::traces::{EndedSpan, dropped_spans};
 use switchboard_transport::Backoff;
 use tokio::runtime::Runtime;
@@ -55,9 +56,7 @@ impl SpanExporter {
     pub(super) fn start(url: &str, instance: String) -> io::Result<Self> {
         let collector = SpanCollector::new(url, instance)?;
         let (queue, commands) = sync_channel(SPANS_QUEUED_MAX);
-        std::thread::Builder::new()
-            .name("traces".to_owned())
-            .spawn(move || collector.export_all(&commands))?;
+        start_thread("traces", move || collector.export_all(&commands))?;
         Ok(Self(queue))
     }
 

@@ -5,13 +5,16 @@ use std::{collections::BTreeSet, process::Command, thread};
 use futures::FutureExt as _;
 use switchboard_engine::{fs::RealFiles, log::Log};
 use switchboard_harness::TIMEOUT;
-use switchboard_replicated::ValueError;
+use switchboard_replicated::{ClusterError, ReplicatedStore, ValueError};
 use tokio::{
     runtime::{Builder, Runtime},
     time::timeout,
 };
 
-use crate::copies::{Copies, close_all, read, start_all, wait_until};
+use crate::{
+    copies::{Copies, close_all, read, start_all, wait_until},
+    panicking_metric::PanickingMetric,
+};
 
 fn runtime_on_this_thread() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()
@@ -114,4 +117,24 @@ async fn a_copy_reports_full_memory_and_its_stop() {
     store.clone().close().await.unwrap();
     assert_eq!(list_alarms(), ["stopped"]);
     assert!(!store.is_ready());
+}
+
+#[tokio::test]
+async fn a_task_that_cannot_go_on_stops_the_node_and_not_the_program() {
+    let copies = Copies::new(1);
+    let [store] = copies.start([1]).await;
+    store.put("k", "v", None).await.unwrap();
+    let metric = PanickingMetric::new("switchboard_store_revoked_sessions", u32::MAX);
+    let installed = metric.install();
+    wait_until("a panic", async || metric.count_uses() > 0).await;
+    let stopped = timeout(TIMEOUT, store.stopped()).await.unwrap();
+    let is_named = |reason: &str| reason.contains("`revocations`");
+    assert!(matches!(&stopped, Err(ClusterError::Failed { reason }) if is_named(reason)));
+    assert!(!store.is_ready());
+
+    drop(installed);
+    let store = ReplicatedStore::start(copies.options(1)).await.unwrap();
+    assert_eq!(read(&store, "k").await.as_deref(), Some("v"));
+    assert_eq!(store.alarms(), []);
+    store.close().await.unwrap();
 }

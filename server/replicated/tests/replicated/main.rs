@@ -8,6 +8,8 @@ mod formation;
 mod growth;
 mod guest;
 mod identity;
+#[path = "../../../../fuzz/harness/shared/panicking_metric.rs"]
+mod panicking_metric;
 mod remote;
 mod suite;
 mod values;

@@ -34,7 +34,7 @@ impl TestStores {
     }
 
     /// Starts three nodes that do not belong to a cluster yet. `change` adjusts each configuration.
-    async fn start_unjoined_with(change: impl Fn(&mut StoreConfig)) -> Self {
+    pub(crate) async fn start_unjoined_with(change: impl Fn(&mut StoreConfig)) -> Self {
         let mut nodes = Self::default();
         for node_id in 1..=3 {
             let dir = tempfile::tempdir().unwrap();

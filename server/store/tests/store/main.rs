@@ -24,6 +24,9 @@ mod load;
 mod look_ups;
 mod many_watches;
 mod memory;
+#[path = "../../../../fuzz/harness/shared/panicking_metric.rs"]
+mod panicking_metric;
+mod panics;
 mod probe;
 mod repeated_calls;
 mod resp;

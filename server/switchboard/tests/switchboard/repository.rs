@@ -7,6 +7,7 @@ mod modules;
 mod permissions;
 mod reasons;
 mod routes;
+mod tasks;
 mod versions;
 mod web_client;
 

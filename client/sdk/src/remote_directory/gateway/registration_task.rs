@@ -40,24 +40,37 @@ impl Drop for GatewayCloser {
     }
 }
 
-/// Returns when the gateway is closed and has deregistered, or when the client stops.
-pub(super) fn run(
+/// The task ends when the gateway is closed and has deregistered, or when the client stops.
+pub(super) fn start(
     gateway: RemoteGateway,
     registration: Registration,
     incarnation: watch::Sender<Option<Incarnation>>,
-) -> impl Future<Output = ()> + Send + 'static {
-    // Made here, so that it also closes a gateway whose task is never polled.
+) {
     let closer = GatewayCloser { table: gateway.table.clone(), incarnation };
-    async move {
-        tokio::select! {
-            biased;
-            () = gateway.store.client.core().stopped() => return,
-            () = gateway.table.wait_until_closed() => {}
-            () = follow_lease(&gateway, registration.lease(), &closer.incarnation) => return,
-        }
-        closer.incarnation.send_replace(None);
+    let core = gateway.store.client.core().clone();
+    let _entered = core.runtime.enter();
+    core.options.tasks.tracked_by(&core.gateway_tasks).start_borrowing(
+        "gateway_events",
+        (gateway, Some(registration), closer),
+        |(gateway, registration, closer)| Box::pin(run(gateway, registration, &closer.incarnation)),
+    );
+}
+
+async fn run(
+    gateway: &RemoteGateway,
+    registration: &mut Option<Registration>,
+    published: &watch::Sender<Option<Incarnation>>,
+) {
+    let Some(lease) = registration.as_ref().map(Registration::lease) else { return };
+    tokio::select! {
+        biased;
+        () = gateway.store.client.core().stopped() => return,
+        () = gateway.table.wait_until_closed() => {}
+        () = follow_lease(gateway, lease, published) => return,
+    }
+    published.send_replace(None);
+    if let Some(registration) = registration.take() {
         registration.deregister().await;
-        drop(closer);
     }
 }
 
@@ -66,11 +79,21 @@ async fn follow_lease(
     mut lease: watch::Receiver<Lease>,
     published: &watch::Sender<Option<Incarnation>>,
 ) {
-    while let Ok(held) = lease.wait_for(Lease::is_held).await.map(|held| *held) {
-        let incarnation = (held.gateway_id, held.incarnation);
+    loop {
+        // After a panic, the task goes on with the incarnation that it has published.
+        let known = *published.borrow();
+        let incarnation = match known {
+            Some(incarnation) => incarnation,
+            None => match lease.wait_for(Lease::is_held).await {
+                Ok(held) => (held.gateway_id, held.incarnation),
+                Err(_) => return,
+            },
+        };
         published.send_replace(Some(incarnation));
+        let has_ended =
+            |it: &Lease| !it.is_held() || (it.gateway_id, it.incarnation) != incarnation;
         tokio::select! {
-            _ = lease.wait_for(|it| !it.is_held() || it.incarnation != held.incarnation) => {}
+            _ = lease.wait_for(has_ended) => {}
             () = keep_following_events(gateway, incarnation) => {}
         }
         // In this order, no claim of the old incarnation belongs to a connection that stays open.

@@ -103,6 +103,13 @@ impl LookUpQueue {
         self.paused.push((job.user.clone(), job.lane));
     }
 
+    /// Queues each pending user again. No look-up may be in flight.
+    pub(super) fn repeat_all(&mut self, lane_of: impl Fn(&Bytes) -> Lane) {
+        for user in std::mem::take(self).pending.keys() {
+            self.push(user, lane_of(user));
+        }
+    }
+
     pub(super) fn has_paused(&self) -> bool {
         !self.paused.is_empty()
     }

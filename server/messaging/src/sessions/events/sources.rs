@@ -40,41 +40,54 @@ impl SessionEvents {
     fn follow_all(self: &Arc<Self>) {
         let meta = ReplicaEvents::subscribe(self.replicas.meta());
         *self.unlogged_meta_entries.lock() = Some(meta.entries.resubscribe());
-        self.spawn(self.clone().follow_meta(meta));
+        let tasks = self.shutdown.background();
+        tasks.start_recovering(
+            "meta_events",
+            (self.clone(), meta),
+            |(this, entries)| Box::pin(this.follow_meta(entries)),
+            |(this, _)| this.log.compact(),
+        );
         // The subscriptions begin before the first watcher looks up its sessions, so that no event
         // is missed.
         let groups = self.list_groups();
         for id in groups.iter().copied() {
             let entries = self.replicas.placed_group(id).as_ref().and_then(ReplicaEvents::of_voter);
-            self.spawn(self.clone().follow_shard(id, entries));
+            self.start_shard_source(id, entries);
         }
-        self.spawn(self.clone().follow_new_groups(groups));
-        self.spawn(self.clone().report_sources_behind());
+        tasks.start_borrowing("event_sources", (self.clone(), groups), |(this, followed)| {
+            Box::pin(this.follow_new_groups(followed))
+        });
+        tasks.start("event_lag", self.clone(), Self::report_sources_behind);
     }
 
     fn list_groups(&self) -> BTreeSet<GroupId> {
         self.replicas.read_meta(|meta| meta.shard_groups().map(|(_, id)| id).collect())
     }
 
-    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let token = self.shutdown.token();
-        self.shutdown.spawn(async move {
-            token.run_until_cancelled(task).await;
-        });
+    fn start_shard_source(self: &Arc<Self>, id: GroupId, entries: Option<ReplicaEvents>) {
+        self.shutdown.background().start_recovering(
+            "shard_events",
+            (self.clone(), id, entries),
+            |(this, id, entries)| Box::pin(this.clone().follow_shard(*id, entries.take())),
+            |(this, id, _)| {
+                this.remote_sources.lock().remove(id);
+                this.log.compact();
+            },
+        );
     }
 
     /// Follows further groups once the bootstrap, a split or a move between cells adds them.
-    async fn follow_new_groups(self: Arc<Self>, mut followed: BTreeSet<GroupId>) {
+    async fn follow_new_groups(self: &Arc<Self>, followed: &mut BTreeSet<GroupId>) {
         let mut meta_entries = self.replicas.meta().watch_applied();
         loop {
             let groups = self.list_groups();
-            for id in groups.difference(&followed) {
-                self.spawn(self.clone().follow_shard(*id, None));
+            for id in groups.difference(followed) {
+                self.start_shard_source(*id, None);
             }
             if !followed.is_subset(&groups) {
                 self.log.compact();
             }
-            followed = groups;
+            *followed = groups;
             if meta_entries.changed().await.is_err() {
                 return;
             }
@@ -107,7 +120,7 @@ impl SessionEvents {
         }
     }
 
-    async fn follow_meta(self: Arc<Self>, mut entries: ReplicaEvents) {
+    async fn follow_meta(&self, entries: &mut ReplicaEvents) {
         loop {
             match entries.next().await {
                 ReplicaUpdate::Events(_) => self.log_meta_events(),
@@ -246,7 +259,7 @@ impl SessionEvents {
         let mut entries = entries.ok_or_else(|| errors::no_leader(shard))?;
         let (responses, receiver) = mpsc::channel(limits::STREAM_RESPONSES_MAX);
         let replicas = self.replicas.clone();
-        self.spawn(async move {
+        let pass_on = async move {
             let is_current = |replica: Arc<Group>| replicas.is_up_to_date(&replica);
             while !responses.is_closed() && entries.replica.upgrade().is_some_and(is_current) {
                 let events = match entries.next().await {
@@ -265,7 +278,8 @@ impl SessionEvents {
                     }
                 }
             }
-        });
+        };
+        self.shutdown.spawn(self.shutdown.token().run_until_cancelled_owned(pass_on));
         Ok(ReceiverStream::new(receiver))
     }
 }

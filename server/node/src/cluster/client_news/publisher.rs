@@ -125,14 +125,18 @@ impl ClientNews {
     /// Steps still commit during a shutdown, so the task ends only with its queue.
     fn open_queue(self: &Arc<Self>, node: NodeId) -> PublicationQueue {
         let (queue, receiver) = PublicationQueue::new();
-        tokio::spawn(Self::send_publications(Arc::downgrade(self), node, receiver));
+        let tasks = &self.replicas.raft().options().tasks;
+        let state = (Arc::downgrade(self), receiver);
+        tasks.start_borrowing("publications", state, move |(news, receiver)| {
+            Box::pin(Self::send_publications(news, node, receiver))
+        });
         queue
     }
 
     async fn send_publications(
-        news: Weak<Self>,
+        news: &Weak<Self>,
         node: NodeId,
-        mut queue: mpsc::Receiver<QueuedPublications>,
+        queue: &mut mpsc::Receiver<QueuedPublications>,
     ) {
         let mut calls = Vec::new();
         while queue.recv_many(&mut calls, queue.max_capacity()).await > 0

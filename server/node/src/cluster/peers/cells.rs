@@ -115,11 +115,12 @@ impl PeerNodes {
 
     fn link_to(&self, cell: &CellInfo, first: usize) -> Arc<CellLinks> {
         let stop = self.stop.child_token();
+        let tasks = self.tasks.until(&stop);
         let count = cell.addresses.len();
         let first = first % count.max(1);
         let addresses = cell.addresses.iter().cycle().skip(first).take(count.min(CELL_LINKS));
         let links = addresses
-            .map(|it| PeerLink::start(self.cell_target(it, cell.cluster_id), stop.clone()))
+            .map(|it| PeerLink::start(self.cell_target(it, cell.cluster_id), &tasks))
             .collect();
         let cell = cell.clone();
         let current = AtomicUsize::new(0);

@@ -170,9 +170,15 @@ mod tests {
         let membership = Membership { cluster_id: [7; 16], as_of: 0, members };
         let dir = tempfile::tempdir().expect("a directory");
         let files = switchboard_engine::fs::RealFiles;
-        let peers =
-            PeerNodes::open(1, Formats::OF_THIS_BUILD, &files, dir.path(), Credentials::default())
-                .expect("an empty directory opens");
+        let peers = PeerNodes::open(
+            1,
+            Formats::OF_THIS_BUILD,
+            &files,
+            dir.path(),
+            Credentials::default(),
+            Default::default(),
+        )
+        .expect("an empty directory opens");
         peers.table.write().membership = Some(Arc::new(membership));
         peers.connect([1; 16]);
         while !peers.is_connected(2) {

@@ -21,6 +21,7 @@ use switchboard_api::{
     },
 };
 use switchboard_service::event_loops;
+use switchboard_service::tasks::BackgroundTasks;
 use switchboard_transport::{
     Credentials, Endpoint, KeepAlive, RequestSource, endpoint, for_each_response, open_stream,
 };
@@ -28,7 +29,6 @@ use tokio::{
     sync::oneshot,
     time::{sleep, timeout},
 };
-use tokio_util::sync::CancellationToken;
 use tonic::{Status, transport::Channel};
 
 use super::{claims::OwnClusterSource, handshake::HandshakeError, queue::PeerCallQueue};
@@ -87,17 +87,23 @@ pub(super) struct PeerLink {
 type RefusalReason = Arc<Mutex<Option<String>>>;
 
 impl PeerLink {
-    /// Connects, and reconnects until `stop` is cancelled.
-    pub(super) fn start(target: PeerTarget, stop: CancellationToken) -> Self {
+    /// Connects, and reconnects until `tasks` are stopped.
+    pub(super) fn start(target: PeerTarget, tasks: &BackgroundTasks) -> Self {
         let source = RequestSource::new(PeerCallQueue::default());
         let refusal = RefusalReason::default();
-        let connecting = target.clone();
-        let calls = source.clone();
-        let refused = refusal.clone();
-        event_loops::pick().spawn(async move {
-            let _ = stop.run_until_cancelled(keep_connected(&connecting, &calls, &refused)).await;
-            fail_all(&calls);
-        });
+        let event_loop = event_loops::pick();
+        let _entered = event_loop.enter();
+        tasks.graceful().start_recovering(
+            "peer_link",
+            (target.clone(), source.clone(), refusal.clone(), tasks.stop_token()),
+            |(target, source, refusal, stop)| {
+                Box::pin(async move {
+                    stop.run_until_cancelled(keep_connected(target, source, refusal)).await;
+                    fail_all(source);
+                })
+            },
+            |(_, source, ..)| fail_all(source),
+        );
         Self { target, source, refusal }
     }
 
@@ -303,6 +309,8 @@ mod tests {
 
     use switchboard_api::v1::RaftCall;
 
+    use tokio_util::sync::CancellationToken;
+
     use super::*;
 
     #[tokio::test]
@@ -317,7 +325,7 @@ mod tests {
             own_cluster: OwnClusterSource::default(),
             credentials: Credentials::default(),
         };
-        let link = PeerLink::start(target, stop.clone());
+        let link = PeerLink::start(target, &BackgroundTasks::default().until(&stop));
         let call = || peer_call::Call::Raft(RaftCall { group: 1, request: vec![0; 9].into() });
         let answer = loop {
             match link.call(call()) {
