@@ -36,6 +36,16 @@ groups:
           summary: "No {{ $labels.server }} process is ready"
           runbook_url: docs/operations/monitor.md#a-process-is-not-ready
 
+      # One node reports for all, and another one takes over. The range bridges that change, and a
+      # missed scrape. A single refusal counts for a minute, which is too short for this alert.
+      - alert: SwitchboardClientsRefused
+        expr: max(max_over_time(switchboard_cluster_refusing[1m])) == 1
+        for: 3m
+        labels: { severity: critical }
+        annotations:
+          summary: "Clients are refused: `switchboard cluster status` says why"
+          runbook_url: docs/operations/monitor.md#inspect-a-cluster
+
       - alert: SwitchboardAlarmRaised
         expr: switchboard_alarm{alarm!="backup"} == 1
         for: 2m

@@ -139,8 +139,8 @@ pub enum RestoreError {
          and let that node found the cluster"
     )]
     NotCluster,
-    /// The meta group of the backup does not take the new nodes or their replicas.
-    #[error("the nodes and their replicas cannot be recorded: {reason}")]
+    /// The meta group of the backup does not take the new nodes, their replicas or their API keys.
+    #[error("the new nodes cannot be recorded: {reason}")]
     Layout {
         /// What was refused.
         reason: String,

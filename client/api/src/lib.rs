@@ -5,6 +5,8 @@
 
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
+pub mod alarm;
 pub mod back_end_copy;
 mod deprecated;
 pub mod direct_receipt;

@@ -26,6 +26,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use switchboard_api::{
+    alarm,
     limits::NAME_BYTES_MAX,
     v1::{
         DeregisterRequest, RegisterRequest, ShardMapRequest, ShardMapResponse,
@@ -217,7 +218,7 @@ async fn check_seeds(core: &ClientCore) {
         let faults = core.seeds().iter().map(|seed| find_seed_fault(core, seed, &map));
         let faults: Vec<String> = join_all(faults).await.into_iter().flatten().collect();
         let alarm = || format!("`store` names {}: correct the setting", faults.join(", and "));
-        core.alarms.set("store_setting", (!faults.is_empty()).then(alarm));
+        core.alarms.set(alarm::STORE_SETTING, (!faults.is_empty()).then(alarm));
     }
 }
 

@@ -176,7 +176,7 @@ impl BackgroundTasks {
         self.tracker.wait().await;
     }
 
-    /// The text of the alarm [`TASK_ALARM`](crate::TASK_ALARM), while it stands.
+    /// The text of the alarm `task_failed`, while it stands.
     #[must_use]
     pub fn explain_panics(&self) -> Option<String> {
         let tasks = [self.panics.list_recent(), THREAD_PANICS.list_recent()].concat();

@@ -21,6 +21,6 @@ mod threads;
 
 pub use self::{
     background_tasks::{BackgroundTasks, StuckTask},
-    panics::{TASK_ALARM, TASK_ALARM_DURATION},
+    panics::TASK_ALARM_DURATION,
     threads::start_thread,
 };

@@ -5,8 +5,6 @@ use std::{collections::BTreeMap, time::Duration};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// The name of the alarm that a background task has panicked.
-pub const TASK_ALARM: &str = "task_failed";
 /// How long the alarm lasts after a panic.
 pub const TASK_ALARM_DURATION: Duration = Duration::from_secs(600);
 
@@ -27,7 +25,7 @@ impl PanicLog {
 
     pub(crate) fn record(&self, task: &'static str) {
         self.0.lock().insert(task, Instant::now());
-        tracing::error!(alarm = TASK_ALARM, task, "background task has panicked");
+        tracing::error!(alarm = "task_failed", task, "background task has panicked");
     }
 
     /// The tasks that have panicked within [`TASK_ALARM_DURATION`].

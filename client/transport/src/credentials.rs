@@ -23,7 +23,7 @@ use tokio_rustls::client::TlsStream;
 use tonic::codegen::{Service, http::Uri};
 
 use self::tls_files::TlsFiles;
-pub use self::tls_files::{CertificateFileError, read_key_pair};
+pub use self::tls_files::{CertificateFileError, is_certificate_expired, read_key_pair};
 pub use provider::prefer_fast_curves;
 
 /// The size of the read buffer of a TLS connection. Without the buffer, TLS reads 4 KiB at a time,

@@ -30,7 +30,8 @@ mod streams;
 mod text_file;
 
 pub use credentials::{
-    CertificateFileError, Credentials, TLS_READ_BUFFER_BYTES, prefer_fast_curves, read_key_pair,
+    CertificateFileError, Credentials, TLS_READ_BUFFER_BYTES, is_certificate_expired,
+    prefer_fast_curves, read_key_pair,
 };
 #[doc(hidden)]
 pub use endpoint::PipeConnector;

@@ -583,3 +583,26 @@ tests:
         eval_time: 30m
         exp_samples:
           - { labels: '{alertname="SwitchboardBackupOverdue"}', value: 1 }
+
+  # A scrape is missed, and later another node reports for the cluster.
+  - interval: 15s
+    input_series:
+      - series: switchboard_cluster_refusing{instance="first"}
+        values: 0x103 1x3 stale 1x3 stale
+      - series: switchboard_cluster_refusing{instance="second"}
+        values: _x115 1x5
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="SwitchboardClientsRefused"}', value: 1 }
+
+  # One client was refused.
+  - interval: 15s
+    input_series:
+      - series: switchboard_cluster_refusing{instance="good"}
+        values: 0x107 1x4 0x8
+    promql_expr_test:
+      - expr: count(count_over_time(ALERTS{alertstate="firing"}[30m]))
+        eval_time: 30m
+        exp_samples: []

@@ -27,8 +27,9 @@ use switchboard_engine::backup::BackupReader;
 use switchboard_engine::fs::{Files as _, RealFiles};
 use switchboard_engine::log::LogOptions;
 use switchboard_engine::{
-    Clock as _, Command, CommandStatus, EntryBuilder, EntryPayload, GroupId, LogId, META_GROUP,
-    MetaState, NodeInfo, NodeState, Reply, SetNode, SetNodeState, SetPlacement, Shard, SystemClock,
+    AddApiKey, Clock as _, Command, CommandStatus, EntryBuilder, EntryPayload, GroupId, LogId,
+    META_GROUP, MetaState, NodeInfo, NodeState, Reply, SetNode, SetNodeState, SetPlacement, Shard,
+    SystemClock,
 };
 
 use super::contents::BackupContents;
@@ -71,6 +72,8 @@ pub struct ClusterLayout {
     pub meta_voters: Vec<NodeId>,
     /// The nodes of each shard, by its group.
     pub replicas: BTreeMap<GroupId, Vec<NodeId>>,
+    /// API keys that the cluster gets in addition to those of the backup.
+    pub added_api_keys: Vec<AddApiKey>,
 }
 
 impl ClusterLayout {
@@ -211,6 +214,7 @@ fn list_founding_commands(
             commands.push(Command::SetPlacement(SetPlacement { shard, replicas }));
         }
     }
+    commands.extend(layout.added_api_keys.iter().cloned().map(Command::AddApiKey));
     commands
 }
 

@@ -41,6 +41,7 @@ mod restore;
 mod rpcs;
 mod server;
 pub mod view;
+mod zones;
 
 pub use self::{
     admin::Admin,
@@ -51,7 +52,7 @@ pub use self::{
     history::{HistoryKeeper, event_json, to_audit_record},
     inspection::{
         mailbox_search::merge_deepest,
-        status::{COPIES_ALARM, NodeStatuses, replica_status},
+        status::{NodeStatuses, replica_status},
     },
     marker_file::MarkerFile,
     placement::moves::replica_move,
@@ -60,4 +61,5 @@ pub use self::{
     server::{
         ApiKeyFileError, ServerOptions, StoreFailure, StoreServer, StoreStartError, start_node,
     },
+    zones::SimilarZone,
 };

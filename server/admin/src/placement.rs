@@ -40,6 +40,7 @@ use crate::{
     inspection::status::NodeStatuses,
     limits,
     view::summary::is_of_old_release,
+    zones::check_zone,
 };
 
 pub(crate) use switchboard_controller::PlacementLock;
@@ -146,6 +147,10 @@ impl Placement {
             );
             return Err(errors::placement_refused(reasons::NODE_REMOVED, message));
         }
+        if request.zone != role.zone {
+            check_zone(&request.zone, &self.list_other_zones(node_id))
+                .map_err(|error| errors::placement_refused(reasons::INVALID, error.to_string()))?;
+        }
         let member = self.identify_new_member(node_id, &address, cluster.cluster_id).await?;
         let known =
             self.replicas.raft().known_nodes().into_iter().find(|known| known.node_id == node_id);
@@ -165,6 +170,15 @@ impl Placement {
             self.invite_member(&member, cluster.cluster_id).await?;
         }
         self.wait_for_answer(node_id).await
+    }
+
+    /// The zones of all members but `node_id`.
+    fn list_other_zones(&self, node_id: NodeId) -> Vec<String> {
+        self.replicas.read_meta(|meta| {
+            let others = meta.nodes().filter(|node| node.node_id != node_id);
+            let roles = others.map(|node| meta.placement().role(node.node_id));
+            roles.filter(|role| role.state != NodeState::Removed).map(|role| role.zone).collect()
+        })
     }
 
     /// The link to a new member opens a moment after its invitation. Until then, a plan takes the

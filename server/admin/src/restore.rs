@@ -10,15 +10,20 @@ use std::{
 use switchboard_api::v1;
 use switchboard_controller::plan_first_placement;
 use switchboard_engine::{
-    MetaState, NodeInfo,
+    AddApiKey, ApiKeyInfo, FormatFeature, MetaState, NodeInfo,
     fs::RealFiles,
-    limits::{ADDRESS_BYTES_MAX, NODES_MAX, ZONE_BYTES_MAX},
+    limits::{ADDRESS_BYTES_MAX, API_KEYS_MAX, NODES_MAX, ZONE_BYTES_MAX},
 };
 use switchboard_node::Membership;
 use switchboard_raft::{
     BackupContents, ClusterLayout, NodeId, RestoreError, RestoredCluster, RestoredNode, check_empty,
 };
 use switchboard_service::is_host_port;
+
+use crate::{
+    cluster::api_keys::parse_new_key,
+    zones::{SimilarZone, check_zone},
+};
 
 /// Why the nodes of a restore cannot be a cluster.
 #[derive(Debug, thiserror::Error)]
@@ -42,6 +47,8 @@ pub enum InvalidPeers {
     TwoZones { node_id: NodeId },
     #[error("the zone of node {node_id} is longer than {ZONE_BYTES_MAX} bytes")]
     LongZone { node_id: NodeId },
+    #[error(transparent)]
+    SimilarZone(#[from] SimilarZone),
 }
 
 /// A restore whose nodes have been checked.
@@ -49,6 +56,7 @@ pub enum InvalidPeers {
 pub struct ClusterRestore {
     addresses: BTreeMap<NodeId, String>,
     zones: BTreeMap<NodeId, String>,
+    api_keys: Vec<v1::CreateApiKeyRequest>,
     out: PathBuf,
 }
 
@@ -73,7 +81,14 @@ impl ClusterRestore {
                 return Err(InvalidPeers::TwoZones { node_id });
             }
         }
-        Ok(Self { addresses, zones: zones_by_node, out: out.to_owned() })
+        check_new_zones(&zones_by_node, Vec::new())?;
+        Ok(Self { addresses, zones: zones_by_node, api_keys: Vec::new(), out: out.to_owned() })
+    }
+
+    /// Gives the restored cluster those of the `api_keys` that the backup lacks. Each must have its hash.
+    #[must_use]
+    pub fn with_api_keys(self, api_keys: Vec<v1::CreateApiKeyRequest>) -> Self {
+        Self { api_keys, ..self }
     }
 
     /// Verifies the backup, and writes the directories. Blocks the calling thread.
@@ -93,7 +108,8 @@ impl ClusterRestore {
             open().map_err(|source| RestoreError::Directory { path: self.out.clone(), source })?;
         let contents = BackupContents::read(&mut input, |_| {})?;
         let meta = contents.meta.as_ref().ok_or(RestoreError::NotCluster)?;
-        let layout = self.plan_layout(meta, &contents);
+        let layout =
+            self.plan_layout(meta, &contents).map_err(|reason| RestoreError::Layout { reason })?;
         let restored =
             switchboard_raft::restore_cluster(open, &contents, &layout, generation, save_members)?;
         Ok((restored, contents, layout))
@@ -103,7 +119,12 @@ impl ClusterRestore {
         self.out.join(format!("node-{node_id}"))
     }
 
-    fn plan_layout(&self, meta: &MetaState, contents: &BackupContents) -> ClusterLayout {
+    /// Fails with the reason why the backup does not take the zones or the keys.
+    fn plan_layout(
+        &self,
+        meta: &MetaState,
+        contents: &BackupContents,
+    ) -> Result<ClusterLayout, String> {
         let mut nodes = Vec::new();
         for (&node_id, address) in &self.addresses {
             let given_zone = self.zones.get(&node_id).cloned();
@@ -114,6 +135,9 @@ impl ClusterRestore {
                 data_dir: self.data_dir(node_id),
             });
         }
+        let inheriting = nodes.iter().filter(|node| !self.zones.contains_key(&node.node_id));
+        let inherited_zones = inheriting.map(|node| node.zone.clone()).collect();
+        check_new_zones(&self.zones, inherited_zones).map_err(|error| error.to_string())?;
         let zones = nodes.iter().map(|node| (node.node_id, node.zone.clone())).collect();
         let own_shards = meta.shard_groups().filter(|(shard, _)| {
             meta.cells().is_none_or(|map| map.shards[*shard as usize].cell == map.own)
@@ -123,8 +147,45 @@ impl ClusterRestore {
         let value_bytes = groups.iter().map(|(shard, group)| (*shard, measure(group))).collect();
         let placement = plan_first_placement(&zones, &value_bytes);
         let by_group = placement.replicas.into_iter().map(|(shard, nodes)| (groups[&shard], nodes));
-        ClusterLayout { nodes, meta_voters: placement.meta_voters, replicas: by_group.collect() }
+        Ok(ClusterLayout {
+            nodes,
+            meta_voters: placement.meta_voters,
+            replicas: by_group.collect(),
+            added_api_keys: self.list_missing_keys(meta)?,
+        })
     }
+
+    /// Lists each key once. Fails with the reason why the backup cannot take the keys.
+    fn list_missing_keys(&self, meta: &MetaState) -> Result<Vec<AddApiKey>, String> {
+        let mut ids = BTreeSet::from_iter(meta.api_keys().map(ApiKeyInfo::id));
+        let mut missing = Vec::new();
+        for request in &self.api_keys {
+            let key = parse_new_key(request).map_err(|status| status.message().to_owned())?;
+            if ids.insert(ApiKeyInfo::id_of(&key.sha256)) {
+                missing.push(key);
+            }
+        }
+        let remedy = "restore with --peers, and create keys afterwards";
+        if !missing.is_empty() && !meta.supports(FormatFeature::ApiKeys) {
+            return Err(format!("the backup's format {} has no API keys: {remedy}", meta.format()));
+        }
+        if ids.len() > API_KEYS_MAX {
+            return Err(format!("the cluster would have over {API_KEYS_MAX} API keys: {remedy}"));
+        }
+        Ok(missing)
+    }
+}
+
+/// Checks the `new` zones against the `known` ones, and against each other.
+fn check_new_zones(
+    new: &BTreeMap<NodeId, String>,
+    mut known: Vec<String>,
+) -> Result<(), SimilarZone> {
+    for zone in new.values() {
+        check_zone(zone, &known)?;
+        known.push(zone.clone());
+    }
+    Ok(())
 }
 
 fn check_addresses(peers: &[v1::NodeInfo]) -> Result<BTreeMap<NodeId, String>, InvalidPeers> {

@@ -9,14 +9,18 @@
 //! The command line finds the problems itself. It uses only calls that the previous release has
 //! too, so that it works during an upgrade.
 
+mod alarms;
 mod cluster;
 mod node;
+mod problem_kinds;
 mod problems;
 pub mod summary;
 mod test_views;
 
 pub use self::{
+    alarms::AlarmView,
     cluster::{ClusterReports, ClusterView, MoveView, ProcessView, ReplicaLag, ShardView},
     node::{CertificateView, NodeView},
-    problems::{ClusterProblem, RemedyAction, Severity, find_problems},
+    problem_kinds::{Impact, PROBLEM_KINDS, ProblemKind, Severity},
+    problems::{ClusterProblem, RemedyAction, find_problems},
 };

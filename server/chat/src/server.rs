@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use switchboard_api::{
+    alarm,
     limits::REQUEST_BYTES_MAX,
     v1::{methods::ChatService, register_request::Kind},
 };
@@ -137,7 +138,8 @@ fn launch(config: &ChatConfig, local: &InProcessNetwork) -> Result<ChatServer, C
     });
     let state = (credentials.clone(), store.alarms());
     tasks.start("certificate_alarm", state, |(credentials, alarms)| {
-        report_expiry(credentials, None, move |name, text| alarms.set(name, text))
+        let set_alarm = move |name, text, refuses| alarms.set_with_verdict(name, text, refuses);
+        report_expiry(credentials, None, set_alarm)
     });
     let notifier = Notifier::start(&config.push, store.clone(), &stop)?;
     let events = EventWebhook::start(config, store.background_tasks())?;
@@ -219,7 +221,7 @@ async fn report_unreachable(
                  an address that they reach. Until then they use other chat processes"
             )
         };
-        alarms.set("advertise", (missing > 0).then(alarm));
+        alarms.set(alarm::ADVERTISE, (missing > 0).then(alarm));
     };
     inbound.report_missing(|| dispatcher.open_streams(), report).await;
 }

@@ -40,6 +40,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message as _;
 use switchboard_api::{
+    alarm,
     device::v1::{FileRequest, FileResponse, file_request::Operation, file_response::Outcome},
     files::{
         BACKUP_PARTS_MAX, FILE_BYTES_MAX, FORMAT_FILE_PACKS, SEALED_CHUNK_BYTES, sealed_bytes,
@@ -310,7 +311,7 @@ impl FileService {
         if error.is_lasting() {
             let text = self.describe_failure(cause);
             *self.health.failure.lock() = Some((Instant::now(), text.clone()));
-            self.records.client.alarms().set(ALARM, Some(text));
+            self.records.client.alarms().set(alarm::ATTACHMENTS, Some(text));
         }
         self.health.check_soon.notify_one();
     }
@@ -351,7 +352,7 @@ impl FileService {
             Err(_) => return false,
         };
         let is_healthy = text.is_none();
-        self.records.client.alarms().set(ALARM, text);
+        self.records.client.alarms().set(alarm::ATTACHMENTS, text);
         is_healthy
     }
 
@@ -440,8 +441,6 @@ impl StoredIndex {
 fn index_key(user: &Bytes) -> ValueRef {
     ValueRef { key: "index".into(), namespace: "switchboard.recovery".into(), user: user.clone() }
 }
-
-const ALARM: &str = "attachments";
 
 #[derive(Default)]
 struct StorageHealth {

@@ -3,6 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use switchboard_api::alarm;
 use switchboard_api::v1::{GatewayInfo, register_request::Kind};
 use switchboard_process::Readiness;
 use switchboard_sdk::Client;
@@ -41,15 +42,13 @@ pub(crate) async fn run(
                  an address that they reach. Until then its devices get messages late"
             )
         };
-        alarms.set("advertise", (missing > 0).then(unreached));
+        alarms.set(alarm::ADVERTISE, (missing > 0).then(unreached));
         if outbound() > 0 {
             chat_reached_at = Some(Instant::now());
         }
         let is_alone = chat_reached_at.unwrap_or(started_at).elapsed() > NO_CHAT_ALARM_DELAY;
-        alarms.set("chat", is_alone.then(|| no_chat_alarm(&chats.borrow())));
-        for (name, text) in gateway.tokens.alarms() {
-            alarms.set(name, text);
-        }
+        alarms.set(alarm::CHAT, is_alone.then(|| no_chat_alarm(&chats.borrow())));
+        gateway.tokens.update_alarms(&alarms);
         let is_open = gateway.lease.borrow().is_held()
             && !gateway.drain.refuses_logins()
             && gateway.tokens.is_ready();

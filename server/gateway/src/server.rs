@@ -158,7 +158,8 @@ fn launch(
     });
     let state = (accepted.credentials.clone(), listeners.identity.clone(), client.alarms());
     tasks.start("certificate_alarm", state, |(credentials, of_devices, alarms)| {
-        report_expiry(credentials, of_devices, move |name, text| alarms.set(name, text))
+        let set_alarm = move |name, text, refuses| alarms.set_with_verdict(name, text, refuses);
+        report_expiry(credentials, of_devices, set_alarm)
     });
     tasks.start("metrics", (readiness.clone(), client.alarms()), |(readiness, alarms)| {
         report_health("gateway", readiness, move || alarms.names())

@@ -37,7 +37,7 @@ use serde_json::Value;
 use switchboard_messaging::Messaging;
 use switchboard_node::{
     LoadMonitor, NodeHealth, NodeValues, Replicas, Scope, check_api_key, limits::RETRY_AFTER,
-    may_lack_api_key,
+    may_lack_api_key, note_refused_api_key,
 };
 use switchboard_process::{
     Shutdown,
@@ -231,7 +231,10 @@ impl RequestGuard {
             Some(key) if key.allows(scope) => Ok(ApiCaller::Key(key)),
             Some(_) => Err(ProblemDetails::missing_scope(scope.name())),
             None if may_lack_api_key(&self.replicas, key) => Err(ProblemDetails::unchecked_key()),
-            None => Err(self.wrong_keys.count()),
+            None => {
+                note_refused_api_key(&self.replicas);
+                Err(self.wrong_keys.count())
+            }
         }
     }
 }

@@ -97,15 +97,20 @@ impl Leases {
         request: v1::KeepAliveRequest,
     ) -> Result<v1::KeepAliveResponse, Status> {
         self.replicas.confirm_meta_leadership().await?;
-        let v1::KeepAliveRequest { gateway_id, incarnation, connections, load, alarms } = request;
+        let v1::KeepAliveRequest { gateway_id, incarnation, .. } = request;
         // A response without a lease tells the process that its incarnation has ended.
         let ended = v1::KeepAliveResponse::default();
         if !self.replicas.read_meta(|meta| meta.is_live(gateway_id, incarnation)) {
             return Ok(ended);
         }
         let incarnation = Incarnation { gateway_id, incarnation };
-        let alarms = alarms.into_iter().take(limits::ALARMS_MAX).map(shorten_alarm).collect();
-        let report = ProcessReport { connections, load, alarms };
+        let report = ProcessReport {
+            connections: request.connections,
+            load: request.load,
+            alarms: limit_alarms(request.alarms),
+            alarm_names: limit_alarms(request.alarm_names),
+            refusing_alarm_names: limit_alarms(request.refusing_alarm_names),
+        };
         let now = self.replicas.clock().monotonic();
         let Some(lease) = self.renew(incarnation, report, now) else { return Ok(ended) };
         Ok(v1::KeepAliveResponse {
@@ -220,6 +225,8 @@ impl Leases {
                 lease_ms_left: as_ms(left),
                 registered_at_ms: gateway.registered_at_ms,
                 alarms: report.alarms,
+                alarm_names: report.alarm_names,
+                refusing_alarm_names: report.refusing_alarm_names,
             }
         };
         meta.gateways().filter(is_listed).map(info).collect()
@@ -278,10 +285,14 @@ fn list_gateways_of_other_cells(meta: &MetaState) -> Vec<v1::GatewayInfo> {
     gateways.collect()
 }
 
-/// Truncates an alarm to at most [`limits::ALARM_BYTES_MAX`] bytes.
-fn shorten_alarm(mut alarm: String) -> String {
-    alarm.truncate(alarm.floor_char_boundary(limits::ALARM_BYTES_MAX));
-    alarm
+/// Keeps [`limits::ALARMS_MAX`] texts or names of alarms, each with at most
+/// [`limits::ALARM_BYTES_MAX`] bytes.
+fn limit_alarms(mut alarms: Vec<String>) -> Vec<String> {
+    alarms.truncate(limits::ALARMS_MAX);
+    for alarm in &mut alarms {
+        alarm.truncate(alarm.floor_char_boundary(limits::ALARM_BYTES_MAX));
+    }
+    alarms
 }
 
 fn as_ms(duration: Duration) -> u64 {
@@ -301,6 +312,8 @@ struct ProcessReport {
     connections: u64,
     load: f64,
     alarms: Vec<String>,
+    alarm_names: Vec<String>,
+    refusing_alarm_names: Vec<String>,
 }
 
 #[derive(Clone)]

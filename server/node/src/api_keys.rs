@@ -11,6 +11,8 @@
 //! - Keys in the configuration. Each change would need a restart.
 //! - Signed tokens. Their revocation would still need a replicated list.
 
+use std::time::{Duration, Instant};
+
 use aws_lc_rs::{constant_time::verify_slices_are_equal, digest};
 use switchboard_engine::{ApiKeyId, ApiKeyInfo};
 
@@ -18,6 +20,8 @@ use crate::{cluster::replicas::Replicas, hex};
 
 /// A node calls an API key wrong only if its replica of the meta group is at most this stale.
 const API_KEYS_STALENESS_MS_MAX: u64 = 1_000;
+/// A refused key counts as a refusal of clients for this long.
+const REFUSED_KEY_MEMORY: Duration = Duration::from_secs(60);
 
 /// An action that an API key can permit. The discriminant is a bit position in the replicated
 /// state, so it must never change.
@@ -124,6 +128,16 @@ pub fn check_api_key(replicas: &Replicas, key: &str) -> Option<ValidApiKey> {
         verify_slices_are_equal(&known.sha256, &sha256).ok()?;
         Some(ValidApiKey { id, scopes: known.scopes })
     })
+}
+
+/// Records that a client was refused because its key is unknown.
+pub fn note_refused_api_key(replicas: &Replicas) {
+    *replicas.unknown_key_at.lock() = Some(Instant::now());
+}
+
+/// True if a client was lately refused because its key is unknown.
+pub fn has_refused_api_key(replicas: &Replicas) -> bool {
+    replicas.unknown_key_at.lock().is_some_and(|at| at.elapsed() < REFUSED_KEY_MEMORY)
 }
 
 /// Whether a word that [`check_api_key`] has not found may be a valid key all the same, because this

@@ -280,19 +280,22 @@ pub(crate) fn peer_unreachable(node: u64) -> Status {
     status(Code::Unavailable, reasons::NODE_UNREACHABLE, message, Some(RETRY_AFTER))
 }
 
+/// The key in the metadata of `ErrorInfo` that marks [`unknown_peer_call`].
+const UNKNOWN_CALL_KEY: &str = "unknown_call";
+/// A node of 0.7.0 sends this message without that key.
 const UNKNOWN_PEER_CALL: &str = "the node that must answer does not know this request: upgrade it";
 
 pub(crate) fn unknown_peer_call() -> Status {
-    status(
-        Code::Unavailable,
-        reasons::NODE_UNREACHABLE,
-        UNKNOWN_PEER_CALL.to_owned(),
-        Some(RETRY_AFTER),
-    )
+    let metadata = HashMap::from([(UNKNOWN_CALL_KEY.to_owned(), "true".to_owned())]);
+    let mut details = ErrorDetails::with_error_info(reasons::NODE_UNREACHABLE, DOMAIN, metadata);
+    details.set_retry_info(Some(RETRY_AFTER));
+    Status::with_error_details(Code::Unavailable, UNKNOWN_PEER_CALL, details)
 }
 
 pub fn is_unknown_peer_call(status: &Status) -> bool {
-    status.message() == UNKNOWN_PEER_CALL
+    let info = status.get_details_error_info();
+    let is_marked = info.is_some_and(|info| info.metadata.contains_key(UNKNOWN_CALL_KEY));
+    is_marked || status.message() == UNKNOWN_PEER_CALL
 }
 
 /// A request was forwarded, but no answer arrived. There is no retry info, because the request may

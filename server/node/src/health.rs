@@ -11,6 +11,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use switchboard_api::alarm;
 use switchboard_engine::{CellPhase, META_GROUP, NodeState};
 use switchboard_raft::{Group, HealthFinding, Sickness};
 use switchboard_service::{Readiness, connections::ServerPorts};
@@ -264,19 +265,23 @@ impl NodeHealth {
 /// The name and the text of the alarm for a finding. A full disk has a field of its own in the status.
 pub fn describe_alarm(finding: &HealthFinding) -> Option<(&'static str, String)> {
     let (name, advice) = match finding.sickness {
-        Sickness::DiskStalled { .. } => ("disk_stalled", "check the disk, and stop no other node"),
+        Sickness::DiskStalled { .. } => {
+            (alarm::DISK_STALLED, "check the disk, and stop no other node")
+        }
         Sickness::Damaged { .. } => (
-            "damaged",
+            alarm::DAMAGED,
             "it is rebuilt if other replicas are whole; otherwise restore a backup, or delete what \
              cannot be read",
         ),
-        Sickness::Diverged { .. } => ("diverged", "it is rebuilt as soon as the others can commit"),
+        Sickness::Diverged { .. } => {
+            (alarm::DIVERGED, "it is rebuilt as soon as the others can commit")
+        }
         Sickness::ReplicasDiffer { .. } => {
-            ("replicas_differ", "start all replicas, and see `switchboard shard compare`")
+            (alarm::REPLICAS_DIFFER, "start all replicas, and see `switchboard shard compare`")
         }
         _ if finding.duration < limits::LEADERLESS_MAX => return None,
-        Sickness::LinkCut { .. } => ("link_cut", "check the network between the two"),
-        Sickness::CutOff => ("cut_off", "start the other nodes, or check the network"),
+        Sickness::LinkCut { .. } => (alarm::LINK_CUT, "check the network between the two"),
+        Sickness::CutOff => (alarm::CUT_OFF, "start the other nodes, or check the network"),
         _ => return None,
     };
     Some((name, format!("{}: {advice}", finding.sickness)))

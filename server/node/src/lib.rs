@@ -37,7 +37,8 @@ mod values;
 
 pub use self::{
     api_keys::{
-        Scope, ValidApiKey, api_key_name, check_api_key, has_api_key, hash_key, may_lack_api_key,
+        Scope, ValidApiKey, api_key_name, check_api_key, has_api_key, has_refused_api_key,
+        hash_key, may_lack_api_key, note_refused_api_key,
     },
     cluster::{
         client_news::{

@@ -38,13 +38,14 @@ use std::{
 use bytes::Bytes;
 use futures::StreamExt as _;
 use parking_lot::Mutex;
+use switchboard_api::alarm;
 use switchboard_api::v1;
 use switchboard_engine::{
     AsyncValueWatch, CellId, Command, FormatFeature, KeyRouting, MetaState, Value, ValueError,
     ValueEvent, ValueInfo, ValueKey, ValueReply,
 };
 use switchboard_raft::{Group, executor::StepTickets, shard_of};
-use switchboard_service::budget::{CLIENT_MEMORY_ALARM, ClientAccount, ClientBudget};
+use switchboard_service::budget::{ClientAccount, ClientBudget};
 use switchboard_transport::RequestIdPool;
 
 use self::{
@@ -194,7 +195,7 @@ impl NodeValues {
     /// The names and texts of the alarms about memory.
     pub fn memory_alarms(&self) -> impl Iterator<Item = (&'static str, String)> {
         let of_clients = self.client_budget().pressure().explain_alarm();
-        self.memory.alarms().chain(of_clients.map(|text| (CLIENT_MEMORY_ALARM, text)))
+        self.memory.alarms().chain(of_clients.map(|text| (alarm::CLIENT_MEMORY, text)))
     }
 }
 

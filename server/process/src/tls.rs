@@ -13,6 +13,7 @@ mod identity;
 use std::{path::PathBuf, sync::Arc};
 
 use serde::{Deserialize, Serialize};
+use switchboard_api::alarm;
 use switchboard_service::{explain_nearest_expiry, limits::EXPIRY_CHECK_INTERVAL, unix_seconds};
 
 use crate::config::Faults;
@@ -98,16 +99,19 @@ impl CredentialFiles {
 
 /// Calls `set_alarm` regularly, with a text while a certificate ends soon or has ended. Does not return.
 ///
-/// This is the alarm `certificate` of a gateway or a chat process.
+/// This is the alarm `certificate` of a gateway or a chat process. The last argument of `set_alarm` is
+/// true if clients are refused.
 pub async fn report_expiry(
     credentials: Credentials,
     of_devices: Option<Arc<Identity>>,
-    set_alarm: impl Fn(&'static str, Option<String>),
+    set_alarm: impl Fn(&'static str, Option<String>, bool),
 ) {
     loop {
         let mut certificates = CertificateDates::of_credentials(&credentials);
         certificates.extend(of_devices.as_ref().and_then(|it| it.dates("tls_cert")));
-        set_alarm("certificate", explain_nearest_expiry(&certificates, unix_seconds()));
+        let now = unix_seconds();
+        let has_expired = certificates.iter().any(|it| it.has_expired(now));
+        set_alarm(alarm::CERTIFICATE, explain_nearest_expiry(&certificates, now), has_expired);
         tokio::time::sleep(EXPIRY_CHECK_INTERVAL).await;
     }
 }

@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use switchboard_engine::ValueKey;
 use switchboard_node::{
     Scope, ValidApiKey, api_key_name, check_api_key, has_api_key, may_lack_api_key,
+    note_refused_api_key,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -225,8 +226,11 @@ impl RespSession {
         if may_be_valid {
             return Err(RespError::fixed("TRYAGAIN this node cannot check the API key now"));
         }
-        let wrong = "WRONGPASS invalid username-password pair or user is disabled.";
-        let key = key.ok_or(RespError::new(wrong))?;
+        let Some(key) = key else {
+            note_refused_api_key(&self.server().store.replicas);
+            let wrong = "WRONGPASS invalid username-password pair or user is disabled.";
+            return Err(RespError::new(wrong));
+        };
         if !key.allows(Scope::Values) {
             return Err(RespError::new("NOPERM the API key lacks the scope `values`"));
         }

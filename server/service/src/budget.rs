@@ -61,7 +61,7 @@ pub use self::{
     charge::{BudgetFull, Charge},
     incoming::IncomingRequest,
     pace::TransferDirection,
-    pressure::{CLIENT_MEMORY_ALARM, MemoryPressure},
+    pressure::MemoryPressure,
     replies::{build_reply, reserve_reply},
     transfer::{ClientTransfer, DeliveryWatch},
 };

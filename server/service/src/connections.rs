@@ -21,6 +21,7 @@ mod counts;
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use switchboard_api::alarm;
 use tokio::{
     net::{TcpListener, TcpStream},
     time::sleep,
@@ -36,9 +37,6 @@ use crate::{limits::LOG_THROTTLE_INTERVAL, log_lines::LogThrottle};
 const CONNECTIONS_ALARM_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a listener has failed to accept a connection.
 const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);
-
-/// The name of the alarm about a full port.
-pub const CONNECTIONS_ALARM: &str = "connections";
 
 static ACCEPT_WARNINGS: LogThrottle = LogThrottle::new(LOG_THROTTLE_INTERVAL);
 
@@ -71,7 +69,7 @@ impl ServerPorts {
     /// Calls `set_alarm` regularly, with the result of [`Self::explain_full`]. Does not return.
     pub async fn report_alarm(self, set_alarm: impl Fn(&'static str, Option<String>)) {
         loop {
-            set_alarm(CONNECTIONS_ALARM, self.explain_full());
+            set_alarm(alarm::CONNECTIONS, self.explain_full());
             sleep(CONNECTIONS_ALARM_INTERVAL).await;
         }
     }

@@ -7,9 +7,7 @@ use futures::future::BoxFuture;
 use tokio::task::JoinHandle;
 use tokio_util::task::TaskTracker;
 
-pub use switchboard_tasks::{
-    BackgroundTasks, StuckTask, TASK_ALARM, TASK_ALARM_DURATION, start_thread,
-};
+pub use switchboard_tasks::{BackgroundTasks, StuckTask, TASK_ALARM_DURATION, start_thread};
 
 /// Spawns a task on the current runtime.
 pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {

@@ -47,7 +47,8 @@ function badges(node, metaLeader) {
     [!node.reachable, "critical", "no answer"],
     [node.reachable && node.fault !== null, "critical", node.fault],
     [node.returning, "warning", "lost its disk"],
-    [node.alarms.length > 0, "warning", "alarm"],
+    [node.refuses_clients, "critical", "refuses clients"],
+    [node.alarms.length > 0 && !node.refuses_clients, "warning", "alarm"],
     [node.draining, "notice", "draining"],
     [node.node === metaLeader, "faint", "meta leader"],
   ];

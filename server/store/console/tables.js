@@ -7,9 +7,10 @@ const SHARD_ROWS_MAX = 64;
 
 export function showProcesses({ gateways, chats, meta_leader }) {
   const most = Math.max(1, ...gateways.map((gateway) => gateway.connections));
-  const name = ({ name, address, alarms }, kind) => [
+  const name = ({ name, address, alarms, refuses_clients }, kind) => [
     element("bdi", {}, name),
-    alarms.length > 0 && element("span.badge.warning", {}, "alarm"),
+    refuses_clients && element("span.badge.critical", {}, "refuses clients"),
+    alarms.length > 0 && !refuses_clients && element("span.badge.warning", {}, "alarm"),
     hint(`${kind} · ${address}`),
   ];
   const connections = ({ connections }) => [

@@ -258,7 +258,9 @@ pub fn parse_peer(text: &str) -> Result<v1::NodeInfo, String> {
     Ok(v1::NodeInfo { node_id, address: address.to_owned() })
 }
 
-fn parse_first_api_key(text: &str) -> Option<v1::CreateApiKeyRequest> {
+/// Parses an entry of `first_api_keys`. Returns `None` unless it has the form NAME=SHA256.
+#[must_use]
+pub fn parse_first_api_key(text: &str) -> Option<v1::CreateApiKeyRequest> {
     let (name, digits) = text.rsplit_once('=')?;
     validate::api_key_name(name).ok()?;
     let sha256 = decode_hex(digits.as_bytes()).filter(|hash| hash.len() == 32)?;

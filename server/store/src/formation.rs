@@ -34,11 +34,9 @@ pub(crate) struct ClusterFounder {
 impl ClusterFounder {
     pub(crate) fn new(admin: &Arc<Admin>, config: &StoreConfig) -> Self {
         admin.begin_founding(false);
-        Self {
-            admin: admin.clone(),
-            peers: config.founders(),
-            first_keys: config.first_key_requests(),
-        }
+        let first_keys = config.first_key_requests();
+        admin.statuses.note_first_api_keys(&first_keys);
+        Self { admin: admin.clone(), peers: config.founders(), first_keys }
     }
 
     /// Returns when the node belongs to a cluster whose founding needs nothing more from it.

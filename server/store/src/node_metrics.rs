@@ -323,6 +323,12 @@ fn set_gauges(store: &StoreSummary, problems: &[ClusterProblem]) {
     describe_gauge!("switchboard_cluster_failing", "1 while `cluster status` fails.");
     let is_failing = problems.iter().any(|problem| problem.is_failure);
     gauge!("switchboard_cluster_failing").set(u8::from(is_failing));
+    describe_gauge!(
+        "switchboard_cluster_refusing",
+        "1 while a node, a gateway or a chat process refuses clients."
+    );
+    let is_refusing = problems.iter().any(|problem| problem.refuses_clients);
+    gauge!("switchboard_cluster_refusing").set(u8::from(is_refusing));
     if let Some(at_ms) = store.last_backup_ms {
         describe_gauge!(
             "switchboard_cluster_last_backup_timestamp_seconds",

@@ -2439,6 +2439,12 @@ pub struct KeepAliveRequest {
     /// kept.
     #[prost(string, repeated, tag = "5")]
     pub alarms: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The name of each of these alarms, as in the metric `switchboard_alarm`.
+    #[prost(string, repeated, tag = "6")]
+    pub alarm_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The names of those alarms that mean that clients are refused.
+    #[prost(string, repeated, tag = "7")]
+    pub refusing_alarm_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeepAliveResponse {
@@ -2491,6 +2497,11 @@ pub struct GatewayInfo {
     /// Set for a gateway of another cell. Only Watch names those.
     #[prost(string, tag = "12")]
     pub cell: ::prost::alloc::string::String,
+    /// From the last KeepAlive. Empty if the process or a node on the way runs release 0.7.0.
+    #[prost(string, repeated, tag = "13")]
+    pub alarm_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "14")]
+    pub refusing_alarm_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListRequest {

@@ -6,6 +6,7 @@ use std::{
 };
 
 use switchboard_api::{
+    alarm,
     limits::LEASE_MS,
     v1::{
         KeepAliveRequest, KeepAliveResponse, ListRequest, RegisterRequest, RegisterResponse,
@@ -64,7 +65,7 @@ impl RegistrationTask {
                 && (!may_be_own_request || *address != self.request.address)
             {
                 let alarm = name.resolve_conflict(address);
-                self.core.alarms.set("name", Some(alarm));
+                self.core.alarms.set(alarm::NAME, Some(alarm));
             }
             was_replaced = successor.is_some();
         }
@@ -120,7 +121,7 @@ impl RegistrationTask {
                     let clock = LeaseClock::new(sent, Duration::from_millis(lease_ms));
                     let RegisterResponse { gateway_id, incarnation, .. } = registered;
                     info!(name = %request.name, gateway_id, incarnation, "registered");
-                    self.core.alarms.set("store", None);
+                    self.core.alarms.set(alarm::STORE, None);
                     self.lease.send_replace(Lease {
                         gateway_id,
                         incarnation,
@@ -160,7 +161,7 @@ impl RegistrationTask {
                     "cannot register at the store: {} says: {failure}. {advice}",
                     node.health.address()
                 );
-                self.core.alarms.set("store", Some(alarm));
+                self.core.alarms.set(alarm::STORE, Some(alarm));
             }
             sleep(backoff.next()).await;
         }
@@ -256,7 +257,7 @@ impl RegistrationTask {
                 difference_ms / 1_000
             )
         };
-        self.core.alarms.set("clock", is_wrong.then(alarm));
+        self.core.alarms.set(alarm::CLOCK, is_wrong.then(alarm));
     }
 
     /// When to try another node. If there is only one node, returns `fence_at`.
@@ -272,13 +273,14 @@ impl RegistrationTask {
         clock: &mut LeaseClock,
     ) {
         let Load { connections, load } = (self.load)();
-        let request = KeepAliveRequest {
+        let mut request = KeepAliveRequest {
             gateway_id: registered.gateway_id,
             incarnation: registered.incarnation,
             connections,
             load,
-            alarms: self.core.alarms.list(),
+            ..KeepAliveRequest::default()
         };
+        self.core.alarms.report_in(&mut request);
         let now = Instant::now();
         if requests.try_send(request).is_ok() {
             clock.record_sent(now);

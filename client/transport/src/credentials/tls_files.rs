@@ -213,6 +213,20 @@ pub enum CertificateFileError {
     },
 }
 
+/// True if `error`, or one of its causes, says that a certificate has expired.
+#[must_use]
+pub fn is_certificate_expired(error: &(dyn std::error::Error + 'static)) -> bool {
+    if let Some(rustls::Error::InvalidCertificate(fault)) = error.downcast_ref() {
+        use rustls::CertificateError::{Expired, ExpiredContext};
+        return matches!(fault, Expired | ExpiredContext { .. });
+    }
+    // The `source` of an I/O error skips the error that it wraps.
+    match error.downcast_ref::<io::Error>() {
+        Some(error) => error.get_ref().is_some_and(|cause| is_certificate_expired(cause)),
+        None => error.source().is_some_and(is_certificate_expired),
+    }
+}
+
 /// Reads the certificate of a process, followed by intermediate certificates, and its private key.
 ///
 /// # Errors

@@ -46,23 +46,21 @@ impl ApiKeys {
         &self,
         request: v1::CreateApiKeyRequest,
     ) -> Result<v1::CreateApiKeyResponse, Status> {
-        let v1::CreateApiKeyRequest { name, scopes, sha256, request_id } = request;
+        let key = parse_new_key(&request)?;
+        let v1::CreateApiKeyRequest { name, request_id, .. } = request;
         // The hash is left out, because the store makes a new key for each attempt.
-        let call = v1::CreateApiKeyRequest { name: name.clone(), request_id, ..Default::default() };
+        let call = v1::CreateApiKeyRequest { name, request_id, ..Default::default() };
         let mark_id = compute_mark_id(&self.replicas, request_id, &call);
-        let scopes = parse_scopes(&scopes)?;
-        let sha256 = <[u8; 32]>::try_from(sha256.as_ref())
-            .map_err(|_| errors::invalid_key_hash_length(sha256.len()))?;
         self.replicas.require(FormatFeature::ApiKeys, "creating an API key")?;
         if self.replicas.read_meta(|meta| meta.api_keys().count()) >= API_KEYS_MAX {
             return Err(errors::too_many_api_keys(API_KEYS_MAX));
         }
-        let mut command = Command::AddApiKey(AddApiKey { sha256, scopes, name });
+        let id = ApiKeyInfo::id_of(&key.sha256);
+        let mut command = Command::AddApiKey(key);
         if let Some(id) = mark_id {
             command = command.with_mark(id);
         }
         self.replicas.change_meta(command).await?;
-        let id = ApiKeyInfo::id_of(&sha256);
         let key = self.replicas.read_meta(|meta| meta.api_key(&id).map(describe_key));
         if key.is_none() && mark_id.is_some() {
             return Err(errors::api_key_created_before());
@@ -95,6 +93,14 @@ pub fn generate_api_key() -> Result<String, aws_lc_rs::error::Unspecified> {
     let mut random = [0; 32];
     rand::fill(&mut random)?;
     Ok(format!("sb_{}", hex(&random)))
+}
+
+/// Converts a request that has the hash of its key.
+pub(crate) fn parse_new_key(request: &v1::CreateApiKeyRequest) -> Result<AddApiKey, Status> {
+    let scopes = parse_scopes(&request.scopes)?;
+    let sha256 = <[u8; 32]>::try_from(request.sha256.as_ref())
+        .map_err(|_| errors::invalid_key_hash_length(request.sha256.len()))?;
+    Ok(AddApiKey { sha256, scopes, name: request.name.clone() })
 }
 
 fn parse_scopes(names: &[String]) -> Result<u32, Status> {

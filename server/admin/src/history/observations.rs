@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use switchboard_api::alarm;
 use switchboard_controller::list_ids;
 use switchboard_engine::{GroupId, META_GROUP, MetaState};
 use switchboard_node::{ClusterHistory, EventKind, NewEvent, Replicas};
@@ -66,7 +67,7 @@ async fn record_alarms(history: &ClusterHistory, replicas: &Replicas, statuses: 
         sleep(HISTORY_INTERVAL).await;
         let mut alarms = BTreeMap::from_iter(statuses.alarms());
         // `record_rebuilds` has these, for each shard.
-        alarms.retain(|name, _| !["damaged", "diverged"].contains(name));
+        alarms.retain(|name, _| ![alarm::DAMAGED, alarm::DIVERGED].contains(name));
         if replicas.is_disk_almost_full() {
             alarms.insert("disk_full", "the disk is almost full".to_owned());
         }
@@ -98,8 +99,8 @@ async fn record_rebuilds(history: &ClusterHistory, replicas: &Replicas) {
         sleep(REBUILD_CHECK_INTERVAL).await;
         let findings = replicas.raft().health();
         let wrong = BTreeSet::from_iter(findings.iter().filter_map(|it| match it.sickness {
-            Sickness::Damaged { group, .. } => Some((group, "damaged")),
-            Sickness::Diverged { group } => Some((Some(group), "diverged")),
+            Sickness::Damaged { group, .. } => Some((group, alarm::DAMAGED)),
+            Sickness::Diverged { group } => Some((Some(group), alarm::DIVERGED)),
             _ => None,
         }));
         for (group, state) in wrong.difference(&known) {

@@ -2,11 +2,12 @@
 
 use std::{sync::Arc, time::Duration};
 
+use switchboard_api::alarm;
 use switchboard_controller::{Controller, RoomChange, plan_rebalance};
 use switchboard_node::NodeValues;
 use tokio::{task::spawn_blocking, time::sleep};
 
-use super::status::{MEMORY_ALARM, NodeStatuses};
+use super::status::NodeStatuses;
 
 const ALARM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A plan asks every node for its status, so the advice is renewed less often.
@@ -20,7 +21,7 @@ pub(crate) async fn watch_memory_alarm(
 ) {
     loop {
         sleep(ALARM_CHECK_INTERVAL).await;
-        let has_alarm = values.memory_alarms().any(|(name, _)| name == MEMORY_ALARM);
+        let has_alarm = values.memory_alarms().any(|(name, _)| name == alarm::MEMORY);
         if has_alarm {
             statuses.set_rebalance_gain(find_gain(&controller).await);
             sleep(ADVICE_AGE_MAX - ALARM_CHECK_INTERVAL).await;

@@ -13,29 +13,22 @@ use std::{
 
 use futures::future::join_all;
 use parking_lot::Mutex;
+use switchboard_api::alarm::{self, AlarmEffect};
 use switchboard_api::v1::{
     self, CatchUpStatus, catch_up_status::Phase, list_nodes_response, list_shards_response as list,
 };
 use switchboard_controller::RoomChange;
-use switchboard_engine::{NodeInfo, NodeState, ShardRange};
+use switchboard_engine::{ApiKeyId, ApiKeyInfo, NodeInfo, NodeState, ShardRange};
 use switchboard_node::{
     ClusterHistory, EventKind, Forwarder, Leaders, NodeHealth, NodeValues, PeerNodes, Replicas,
-    StoreNode, describe_alarm, estimate_memory, hex, node_infos,
+    StoreNode, describe_alarm, estimate_memory, has_refused_api_key, hex, node_infos,
 };
 use switchboard_raft::{CatchUpPhase, CatchUpProgress, NodeId};
-use switchboard_service::tasks::TASK_ALARM;
-use switchboard_service::{
-    CertificateDates, connections::CONNECTIONS_ALARM, explain_nearest_expiry, unix_seconds,
-};
+use switchboard_service::{CertificateDates, explain_nearest_expiry, unix_seconds};
 use tonic::Status;
 
 use super::backup_schedule::explain_overdue_backup;
 use crate::limits;
-
-/// The name of the alarm that a shard has fewer replicas than the nodes allow.
-pub const COPIES_ALARM: &str = "copies";
-/// The name of the alarm that values are near a memory limit, or that a node is short of memory.
-pub(super) const MEMORY_ALARM: &str = "memory";
 
 /// Returns the dates of the certificate that a port serves now.
 type CertificateSource = Box<dyn Fn() -> Option<CertificateDates> + Send + Sync>;
@@ -55,6 +48,8 @@ pub struct NodeStatuses {
     http_address: Option<SocketAddr>,
     started_at: Instant,
     has_single_setting: AtomicBool,
+    /// The keys in the setting `first_api_keys`.
+    first_api_keys: Mutex<Vec<ApiKeyId>>,
     /// The number of shards that would suit the load; 0 if the present one does.
     split_advice: AtomicU32,
     /// What a rebalance would gain. Known only while the alarm on memory stands.
@@ -80,6 +75,7 @@ impl NodeStatuses {
             http_address,
             started_at: node.started_at,
             has_single_setting: AtomicBool::new(false),
+            first_api_keys: Mutex::default(),
             split_advice: AtomicU32::new(0),
             rebalance_gain: Mutex::default(),
             placement_obstacles: Mutex::default(),
@@ -90,6 +86,12 @@ impl NodeStatuses {
     /// Records that the node runs with `single`, which is an alarm once it has other members.
     pub fn note_single_setting(&self) {
         self.has_single_setting.store(true, Ordering::Relaxed);
+    }
+
+    /// Records the setting `first_api_keys`, which is an alarm if a restored cluster has none of them.
+    pub fn note_first_api_keys(&self, keys: &[v1::CreateApiKeyRequest]) {
+        let hashes = keys.iter().flat_map(|key| <[u8; 32]>::try_from(key.sha256.as_ref()));
+        *self.first_api_keys.lock() = hashes.map(|hash| ApiKeyInfo::id_of(&hash)).collect();
     }
 
     pub(super) fn set_split_advice(&self, shards: Option<u32>) {
@@ -176,15 +178,7 @@ impl NodeStatuses {
         let formats = self.replicas.raft().formats();
         let alarms = self.alarms();
         let certificates = self.certificates();
-        let means_refusals = |name: &&str| match *name {
-            MEMORY_ALARM => self.values.refuses_for_memory(),
-            "certificate" => certificates.iter().any(|it| it.has_expired(unix_seconds())),
-            "cell" => self.replicas.explain_idle_cell().is_some(),
-            "claimed" => self.health.is_restored_beside_cluster(),
-            CONNECTIONS_ALARM => true,
-            _ => false,
-        };
-        let refusing = alarms.iter().map(|(name, _)| *name).filter(means_refusals);
+        let refusing = alarms.iter().map(|(name, _)| *name).filter(|it| self.refuses_clients(it));
         let (memory_used_bytes, memory_total_bytes) = self.values.memory_usage();
         let last_backup = self.history.newest(Some(EventKind::Backup), 1).pop();
         v1::StatusResponse {
@@ -224,27 +218,29 @@ impl NodeStatuses {
     pub fn alarms(&self) -> Vec<(&'static str, String)> {
         let mut alarms = self.peers.alarms();
         alarms.extend(self.replicas.raft().health().iter().filter_map(describe_alarm));
-        alarms.extend(self.replicas.explain_idle_cell().map(|text| ("cell", text)));
+        alarms.extend(self.replicas.explain_idle_cell().map(|text| (alarm::CELL, text)));
         alarms.extend(self.list_memory_alarms());
         let panics = self.replicas.raft().options().tasks.explain_panics();
-        alarms.extend(panics.map(|text| (TASK_ALARM, text)));
-        alarms.extend(self.health.ports.explain_full().map(|text| (CONNECTIONS_ALARM, text)));
+        alarms.extend(panics.map(|text| (alarm::TASK_FAILED, text)));
+        alarms.extend(self.health.ports.explain_full().map(|text| (alarm::CONNECTIONS, text)));
         let expiry = explain_nearest_expiry(&self.certificates(), unix_seconds());
-        alarms.extend(expiry.map(|text| ("certificate", text)));
-        alarms.extend(self.explain_missing_copies().map(|text| (COPIES_ALARM, text)));
-        alarms.extend(self.check_backup_schedule().map(|text| ("backup", text)));
-        alarms.extend(self.placement_obstacles.lock().iter().map(|it| ("placement", it.clone())));
+        alarms.extend(expiry.map(|text| (alarm::CERTIFICATE, text)));
+        alarms.extend(self.explain_missing_copies().map(|text| (alarm::COPIES, text)));
+        alarms.extend(self.check_backup_schedule().map(|text| (alarm::BACKUP, text)));
+        alarms.extend(self.check_first_api_keys().map(|text| (alarm::FIRST_API_KEYS, text)));
+        let obstacles = self.placement_obstacles.lock().clone();
+        alarms.extend(obstacles.into_iter().map(|text| (alarm::PLACEMENT, text)));
         if self.has_single_setting.load(Ordering::Relaxed) && !self.peers.is_alone() {
             let text = "this node has other members, but still the setting `single`, with which it \
                         may found a second cluster if it loses its disk: remove it and restart";
-            alarms.push(("single", text.to_owned()));
+            alarms.push((alarm::SINGLE, text.to_owned()));
         }
         for NodeInfo { node_id, address, .. } in self.replicas.raft().nodes_with_old_disks() {
             let text = format!(
                 "node {node_id} is on an older copy of its disk: move its directory away, start it \
                  with an empty one, and run `switchboard node add {node_id} {address} --lost-disk`"
             );
-            alarms.push(("old_disk", text));
+            alarms.push((alarm::OLD_DISK, text));
         }
         if let Some(folder) = self.replicas.raft().set_aside_folder() {
             let text = format!(
@@ -253,14 +249,14 @@ impl NodeStatuses {
                  `switchboard backup verify FILE` has succeeded",
                 folder.display()
             );
-            alarms.push(("set_aside", text));
+            alarms.push((alarm::SET_ASIDE, text));
         }
         if let to @ 1.. = self.split_advice.load(Ordering::Relaxed) {
             let text = format!(
                 "a shard keeps its core busy, while other cores have no shard to lead: \
                  `switchboard shard split --to {to}` spreads the load"
             );
-            alarms.push(("split", text));
+            alarms.push((alarm::SPLIT, text));
         }
         let own = self
             .replicas
@@ -276,22 +272,52 @@ impl NodeStatuses {
                 "other machines cannot connect to {address}, which this node advertises: set \
                  `advertise` to an address that they reach"
             );
-            alarms.push(("advertise", text));
+            alarms.push((alarm::ADVERTISE, text));
         }
         let shards = self.replicas.shard_replicas();
         if shards.iter().chain([self.replicas.meta()]).any(|it| it.status().clock_leaping) {
             let text = "the clock of this machine differs from those of most nodes, or from the \
                         store's date: synchronise all of them with a time server, and finish \
                         `switchboard cluster upgrade`";
-            alarms.push(("clock", text.to_owned()));
+            alarms.push((alarm::CLOCK, text.to_owned()));
         }
         alarms
+    }
+
+    /// Whether the raised alarm `name` means that clients are refused now.
+    fn refuses_clients(&self, name: &str) -> bool {
+        match name {
+            alarm::CELL => self.replicas.explain_idle_cell().is_some(),
+            alarm::CERTIFICATE => {
+                self.certificates().iter().any(|it| it.has_expired(unix_seconds()))
+            }
+            alarm::CLAIMED => self.health.is_restored_beside_cluster(),
+            alarm::CLIENT_MEMORY => self.values.client_budget().pressure().has_refused_lately(),
+            alarm::FIRST_API_KEYS => has_refused_api_key(&self.replicas),
+            alarm::MEMORY => self.values.refuses_for_memory(),
+            _ => alarm::effect_of(name) == AlarmEffect::Refusal,
+        }
+    }
+
+    /// Only a restored cluster can have missed the keys. In any other one, they were revoked.
+    fn check_first_api_keys(&self) -> Option<String> {
+        let ids = self.first_api_keys.lock().clone();
+        let is_known = |id| self.replicas.read_meta(|meta| meta.api_key(id).is_some());
+        if ids.is_empty() || !self.replicas.is_restored() || ids.iter().any(is_known) {
+            return None;
+        }
+        let text = "the restored cluster knows none of this node's `first_api_keys`, so the \
+                    passwords of its folder do not work. Give clients and HAProxy an API key of the \
+                    backup, or a new one from `switchboard key create NAME --scope values`. Then \
+                    remove the setting, and restart the node. Only if no client has written since \
+                    the restore, you can instead repeat it with `--prepared DIR`";
+        Some(text.to_owned())
     }
 
     fn list_memory_alarms(&self) -> Vec<(&'static str, String)> {
         let mut alarms = Vec::from_iter(self.values.memory_alarms());
         if let Some(gain) = *self.rebalance_gain.lock()
-            && let Some((_, text)) = alarms.iter_mut().find(|(name, _)| *name == MEMORY_ALARM)
+            && let Some((_, text)) = alarms.iter_mut().find(|(name, _)| *name == alarm::MEMORY)
         {
             *text = format!("{text}. With `switchboard shard rebalance`, {gain}");
         }

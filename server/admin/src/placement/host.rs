@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use switchboard_api::alarm;
 use switchboard_api::v1;
 use switchboard_controller::{
     ControllerHost, MoveStepReport, MoveStepRequest, NodeFault, NodeReport, ReplacementForecast,
@@ -111,7 +112,7 @@ fn node_report(status: &v1::StatusResponse) -> NodeReport {
     let usable_bytes =
         status.disk_free_bytes.map(|it| it.saturating_sub(status.disk_reserve_bytes));
     let sickness = find_sickness(status).map(NodeFault::Sick);
-    let fault = if status.alarm_names.iter().any(|name| name == "disk_stalled") {
+    let fault = if status.alarm_names.iter().any(|name| name == alarm::DISK_STALLED) {
         Some(NodeFault::DiskStalled)
     } else {
         status.disk_almost_full.then_some(NodeFault::DiskFull).or(sickness)

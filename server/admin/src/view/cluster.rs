@@ -4,7 +4,7 @@ use serde::Serialize;
 use switchboard_api::v1::{self, list_nodes_response::Node, register_request::Kind};
 use switchboard_raft::NodeId;
 
-use super::{node::NodeView, summary::StoreSummary};
+use super::{alarms::AlarmView, node::NodeView, summary::StoreSummary};
 use crate::inspection::status::replica_status;
 
 /// What the nodes have answered.
@@ -87,7 +87,9 @@ pub struct ProcessView {
     pub address: String,
     /// `None` while the meta group has no leader.
     pub connections: Option<u64>,
-    pub alarms: Vec<String>,
+    pub alarms: Vec<AlarmView>,
+    /// True if one of the alarms means that clients are refused.
+    pub refuses_clients: bool,
 }
 
 impl ClusterView {
@@ -229,11 +231,17 @@ impl MoveView {
 
 impl ProcessView {
     fn new(info: v1::GatewayInfo, is_current: bool) -> Self {
+        let alarms = if is_current {
+            AlarmView::list(&info.alarms, &info.alarm_names, &info.refusing_alarm_names)
+        } else {
+            Vec::new()
+        };
         Self {
             name: info.name,
             address: info.address,
             connections: is_current.then_some(info.connections),
-            alarms: if is_current { info.alarms } else { Vec::new() },
+            refuses_clients: alarms.iter().any(|alarm| alarm.refuses_clients),
+            alarms,
         }
     }
 }

@@ -4,7 +4,10 @@ use serde::Serialize;
 use switchboard_api::v1::{self, list_nodes_response::Node};
 use switchboard_raft::NodeId;
 
-use super::summary::{TrafficRates, find_node_fault};
+use super::{
+    alarms::AlarmView,
+    summary::{TrafficRates, find_node_fault},
+};
 
 /// Field names are JSON keys. What a node reports itself is `None` if it does not answer.
 #[derive(Debug, Default, Serialize)]
@@ -21,7 +24,9 @@ pub struct NodeView {
     pub meta_voter: bool,
     /// Why the cluster cannot rely on the node.
     pub fault: Option<&'static str>,
-    pub alarms: Vec<String>,
+    pub alarms: Vec<AlarmView>,
+    /// True if one of the alarms means that clients are refused.
+    pub refuses_clients: bool,
     /// The shards that the placement gives it.
     pub replicas: usize,
     pub leads: usize,
@@ -57,6 +62,8 @@ impl NodeView {
         let info = member.node.clone().unwrap_or_default();
         let status = member.status.as_ref();
         let report = member.status.clone().unwrap_or_default();
+        let alarms =
+            AlarmView::list(&report.alarms, &report.alarm_names, &report.refusing_alarm_names);
         let if_known = |figure: u64| Some(figure).filter(|figure| *figure != 0);
         let describe = |it: &v1::CertificateStatus| CertificateView {
             setting: it.setting.clone(),
@@ -77,7 +84,8 @@ impl NodeView {
             returning: member.returning,
             meta_voter: member.meta_voter,
             fault: find_node_fault(member),
-            alarms: report.alarms.clone(),
+            refuses_clients: alarms.iter().any(|alarm| alarm.refuses_clients),
+            alarms,
             replicas: 0,
             leads: 0,
             version: status.map(|status| status.version.clone()),

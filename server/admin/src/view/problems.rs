@@ -8,40 +8,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use switchboard_api::{
-    NO_ADDRESS,
+    NO_ADDRESS, alarm,
     v1::{ReplacementStatus, SplitProgress},
 };
 use switchboard_controller::{find_majority_zone, list_ids};
 
 use super::{
+    alarms::AlarmView,
     cluster::{ClusterView, ShardView, is_majority},
     node::NodeView,
+    problem_kinds::{self as kinds, Impact, ProblemKind, Severity},
 };
-use crate::{
-    inspection::status::COPIES_ALARM,
-    limits::{LAG_ATTENTION_ENTRIES, REPLICAS_PER_SHARD},
-};
-
-/// The alarms of a node that cannot serve, or has a wrong replica.
-const FAILURE_ALARMS: [&str; 5] =
-    ["disk_stalled", "cut_off", "damaged", "diverged", "replicas_differ"];
-
-/// Gateways, chat processes and nodes of earlier releases send only the text of an alarm. These words
-/// in it mean that clients are refused.
-const REFUSAL_WORDS: [&str; 4] =
-    ["so new connections fail", "writes are refused", "so values cannot grow", "no chat process"];
-
-/// The most urgent first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Severity {
-    /// Users are not served.
-    Critical,
-    /// Users are served, but the next fault may end that.
-    Warning,
-    /// A procedure has a next step.
-    Notice,
-}
+use crate::limits::{LAG_ATTENTION_ENTRIES, REPLICAS_PER_SHARD};
 
 /// Field names are JSON keys.
 #[derive(Debug, Serialize)]
@@ -49,6 +27,8 @@ pub struct ClusterProblem {
     pub severity: Severity,
     /// True if clients are refused, a node is lost, or a replica is wrong. Checks fail then.
     pub is_failure: bool,
+    /// True if the cluster refuses clients. A critical alert fires if that lasts.
+    pub refuses_clients: bool,
     pub problem: String,
     /// Commands are between backticks.
     pub remedy: String,
@@ -68,19 +48,25 @@ pub enum RemedyAction {
     AbortSplit,
 }
 
-impl Severity {
+impl ClusterProblem {
     /// `section` is a page in `docs/operations/`, with the anchor of a heading.
-    fn item(self, problem: String, remedy: impl Into<String>, section: &str) -> ClusterProblem {
-        let remedy = remedy.into();
-        ClusterProblem {
-            severity: self,
-            is_failure: self == Self::Critical,
+    fn new(impact: Impact, problem: String, remedy: String, section: &str) -> Self {
+        Self {
+            severity: impact.severity(),
+            is_failure: impact.is_failure(),
+            refuses_clients: impact == Impact::Refusal,
             line: format!("{problem}. {remedy}"),
             problem,
             remedy,
             manual: format!("docs/operations/{section}"),
             action: None,
         }
+    }
+}
+
+impl ProblemKind {
+    fn item(self, problem: String, remedy: impl Into<String>, section: &str) -> ClusterProblem {
+        ClusterProblem::new(self.impact, problem, remedy.into(), section)
     }
 }
 
@@ -91,7 +77,7 @@ pub fn find_problems(view: &ClusterView) -> Vec<ClusterProblem> {
         let problem = "This node does not belong to a cluster yet".to_owned();
         let remedy = "Create one with `switchboard cluster init`, or add this node to one with \
                       `switchboard node add`.";
-        return vec![Severity::Critical.item(problem, remedy, "install.md#install-three-nodes")];
+        return vec![kinds::NO_CLUSTER.item(problem, remedy, "install.md#install-three-nodes")];
     }
     let mut items = Vec::new();
     check_shard_leaders(view, &mut items);
@@ -110,7 +96,7 @@ pub fn find_problems(view: &ClusterView) -> Vec<ClusterProblem> {
     if view.nodes.iter().all(NodeView::reads_newer_format) {
         let problem = "All nodes can read a newer storage format".to_owned();
         let remedy = "Once you need no way back, run `switchboard cluster upgrade`.";
-        items.push(Severity::Notice.item(problem, remedy, "upgrade.md#upgrade-to-a-new-release"));
+        items.push(kinds::OLD_FORMAT.item(problem, remedy, "upgrade.md#upgrade-to-a-new-release"));
     }
     items.sort_by_key(|item| item.severity);
     items
@@ -129,7 +115,7 @@ fn check_shard_leaders(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
              is cut off: ask another one.",
             list_ids("node", down.into_iter())
         );
-        items.push(Severity::Critical.item(
+        items.push(kinds::SHARD_WITHOUT_MAJORITY.item(
             problem,
             remedy,
             "repair.md#two-of-three-nodes-are-down",
@@ -139,7 +125,7 @@ fn check_shard_leaders(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
         let problem = format!("No leader for {}", list_shards(&electing));
         let remedy = "An election takes about a second. If this lasts, check the disks and the \
                       network with `switchboard cluster check perf`.";
-        items.push(Severity::Critical.item(problem, remedy, "repair.md#a-node-has-died"));
+        items.push(kinds::SHARD_WITHOUT_LEADER.item(problem, remedy, "repair.md#a-node-has-died"));
     }
 }
 
@@ -151,7 +137,7 @@ fn check_meta_leader(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
     let problem = "The meta group has no leader".to_owned();
     items.push(if is_majority(voters().map(|voter| voter.reachable)) {
         let remedy = "An election takes about a second. Until then, moves wait.";
-        Severity::Warning.item(problem, remedy, "repair.md#a-node-has-died")
+        kinds::META_WITHOUT_LEADER.item(problem, remedy, "repair.md#a-node-has-died")
     } else {
         let down = voters().filter(|voter| !voter.reachable).map(|voter| voter.node);
         let effect = if view.store.has_messenger {
@@ -160,7 +146,7 @@ fn check_meta_leader(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
             "Nodes, shards and API keys cannot be changed"
         };
         let remedy = format!("{effect}. Start {}.", list_ids("node", down));
-        Severity::Critical.item(problem, remedy, "repair.md#two-of-three-nodes-are-down")
+        kinds::META_WITHOUT_MAJORITY.item(problem, remedy, "repair.md#two-of-three-nodes-are-down")
     });
 }
 
@@ -169,45 +155,42 @@ fn check_node_faults(view: &ClusterView, node: &NodeView, items: &mut Vec<Cluste
     if !node.reachable {
         let problem = format!("Node {id} does not answer");
         let (remedy, section) = advise_on_silent_node(view, node);
-        let item = Severity::Warning.item(problem, remedy, section);
-        items.push(ClusterProblem { is_failure: true, ..item });
+        items.push(kinds::SILENT_NODE.item(problem, remedy, section));
     }
     if node.disk_almost_full {
         let problem = format!("The disk of node {id} is almost full");
         let remedy = "A shard refuses new values and messages once most of its nodes are that \
                       full. Free space, enlarge the volume or move shards away. Never delete \
                       files in the data directory.";
-        items.push(Severity::Critical.item(problem, remedy, "repair.md#the-disk-is-full"));
+        items.push(kinds::DISK_FULL.item(problem, remedy, "repair.md#the-disk-is-full"));
     }
     if node.returning {
         let problem = format!("Node {id} has lost its disk and is getting its replicas back");
         let remedy = "Keep all other nodes running until it has them.";
-        items.push(Severity::Warning.item(problem, remedy, "repair.md#a-node-has-lost-its-disk"));
+        items.push(kinds::RETURNING_NODE.item(
+            problem,
+            remedy,
+            "repair.md#a-node-has-lost-its-disk",
+        ));
     }
     let lag = view.replicas_on(id).filter_map(|replica| replica.lag).max().unwrap_or(0);
     if lag >= LAG_ATTENTION_ENTRIES {
         let problem = format!("Node {id} is up to {lag} entries behind");
         let remedy = "After a restart it catches up by itself. Otherwise check its disk and \
                       network with `switchboard cluster check perf`.";
-        items.push(Severity::Warning.item(problem, remedy, "repair.md#a-disk-is-slow"));
+        items.push(kinds::LAGGING_NODE.item(problem, remedy, "repair.md#a-disk-is-slow"));
     }
 }
 
 fn check_node_alarms(view: &ClusterView, node: &NodeView, items: &mut Vec<ClusterProblem>) {
-    for (at, alarm) in node.alarms.iter().enumerate() {
-        // A node of an earlier release does not name its alarms.
-        let name = node.report.alarm_names.get(at).map_or("", String::as_str);
-        let mut item =
-            alarm_item(&format!("Node {}", node.node), &format!("node {}", node.node), alarm);
-        if name == COPIES_ALARM {
+    let id = node.node;
+    for raised in &node.alarms {
+        let mut item = alarm_item(&format!("Node {id}"), &format!("node {id}"), raised);
+        if raised.name == alarm::COPIES {
             item.problem = "Copies are missing".to_owned();
             item.manual = "docs/operations/resize.md#rebalance".to_owned();
             item.action = view.moves.is_empty().then_some(RemedyAction::Rebalance);
-        } else if node.report.refusing_alarm_names.iter().any(|refusing| refusing == name) {
-            item.problem = format!("Node {} refuses clients", node.node);
-            item.severity = Severity::Critical;
         }
-        item.is_failure |= item.severity == Severity::Critical || FAILURE_ALARMS.contains(&name);
         items.push(item);
     }
 }
@@ -223,11 +206,11 @@ fn check_node_placement(view: &ClusterView, node: &NodeView, items: &mut Vec<Clu
     if node.draining {
         let problem = format!("Node {id} is drained");
         let remedy = format!("Remove it with `switchboard node remove {id}`.");
-        items.push(Severity::Notice.item(problem, remedy, "resize.md#drain-and-remove-a-node"));
+        items.push(kinds::DRAINED_NODE.item(problem, remedy, "resize.md#drain-and-remove-a-node"));
     } else if node.reachable && view.nodes.iter().any(can_spare_one) {
         let problem = format!("Node {id} has no replicas");
         let remedy = "A rebalance gives it its share, or says why it gets none.";
-        let item = Severity::Notice.item(problem, remedy, "resize.md#add-nodes");
+        let item = kinds::EMPTY_NODE.item(problem, remedy, "resize.md#add-nodes");
         items.push(ClusterProblem { action: Some(RemedyAction::Rebalance), ..item });
     }
 }
@@ -241,7 +224,7 @@ fn check_moves(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
         let problem = format!("Moving {shards} has stalled: {reason}");
         let remedy = "A move continues when the cause is gone. Until its voters change, you can \
                       abort it and choose another node.";
-        items.push(Severity::Warning.item(problem, remedy, "resize.md#a-move-is-stalled"));
+        items.push(kinds::STALLED_MOVE.item(problem, remedy, "resize.md#a-move-is-stalled"));
     }
 }
 
@@ -263,7 +246,7 @@ fn check_zones(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
         let problem = format!("The loss of zone {} would stop {shards}", zone.escape_debug());
         let remedy = "Once three zones have a sound node, `switchboard shard rebalance` spreads \
                       the replicas.";
-        let item = Severity::Warning.item(problem, remedy, "resize.md#rebalance");
+        let item = kinds::ZONE_MAJORITY.item(problem, remedy, "resize.md#rebalance");
         items.push(ClusterProblem { action: Some(RemedyAction::Rebalance), ..item });
     }
 }
@@ -275,12 +258,12 @@ fn check_split(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
     };
     let problem = format!("Shards are being split: {} of {to} are ready", to - left);
     let item = match failures.join("; ") {
-        none if none.is_empty() => Severity::Notice.item(
+        none if none.is_empty() => kinds::ACTIVE_SPLIT.item(
             problem,
             "Moves and backups have to wait for the end.",
             "resize.md#split-shards",
         ),
-        failures => Severity::Warning.item(problem, failures, "resize.md#a-split-is-stalled"),
+        failures => kinds::STALLED_SPLIT.item(problem, failures, "resize.md#a-split-is-stalled"),
     };
     items
         .push(ClusterProblem { action: (to > shards).then_some(RemedyAction::AbortSplit), ..item });
@@ -289,6 +272,9 @@ fn check_split(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
 fn check_processes(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
     // An application's own gateways send through the store, and need no chat process.
     let needs_chat = view.gateways.iter().any(|gateway| gateway.address != NO_ADDRESS);
+    // The store cannot tell whether a messenger without any process is still in use.
+    let is_stopped = view.gateways.is_empty() && view.chats.is_empty();
+    let kind = if is_stopped { kinds::NO_MESSENGER } else { kinds::HALF_OF_MESSENGER };
     for (title, command, processes, is_needed) in [
         ("Gateway", "gateway", &view.gateways, true),
         ("Chat process", "chat", &view.chats, needs_chat),
@@ -299,7 +285,7 @@ fn check_processes(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
                 "Devices cannot send messages. Start `switchboard {command}`, or read in its log \
                  why it cannot register."
             );
-            items.push(Severity::Warning.item(problem, remedy, "monitor.md#alarms"));
+            items.push(kind.item(problem, remedy, "monitor.md#alarms"));
         }
         for process in processes {
             let source = format!("{title} {}", process.name);
@@ -310,10 +296,12 @@ fn check_processes(view: &ClusterView, items: &mut Vec<ClusterProblem>) {
 }
 
 /// The text of an alarm contains its remedy. `label` names the `source` in a line.
-fn alarm_item(source: &str, label: &str, alarm: &str) -> ClusterProblem {
-    let item = Severity::Warning.item(format!("{source} has an alarm"), alarm, "monitor.md#alarms");
-    let is_failure = REFUSAL_WORDS.iter().any(|words| alarm.contains(words));
-    ClusterProblem { line: format!("{label}: {alarm}"), is_failure, ..item }
+fn alarm_item(source: &str, label: &str, alarm: &AlarmView) -> ClusterProblem {
+    let state = if alarm.refuses_clients { "refuses clients" } else { "has an alarm" };
+    let problem = format!("{source} {state}");
+    let impact = Impact::of_alarm(alarm);
+    let item = ClusterProblem::new(impact, problem, alarm.text.clone(), "monitor.md#alarms");
+    ClusterProblem { line: format!("{label}: {alarm}"), ..item }
 }
 
 /// The advice for a node that does not answer depends on what has become of its copies.

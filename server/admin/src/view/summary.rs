@@ -2,6 +2,7 @@
 //! console all begin with these.
 
 use serde::Serialize;
+use switchboard_api::alarm;
 use switchboard_api::v1::{self, catch_up_status::Phase, list_nodes_response::Node};
 use switchboard_engine::FormatFeature;
 
@@ -9,12 +10,12 @@ use crate::{inspection::status::replica_status, limits::LAG_ATTENTION_ENTRIES};
 
 /// The alarms of a node that answers but cannot be relied on, each with its description.
 const SICKNESSES: &[(&str, &str)] = &[
-    ("disk_stalled", "disk stalled"),
-    ("damaged", "damaged data"),
-    ("diverged", "diverged data"),
-    ("replicas_differ", "replicas differ"),
-    ("cut_off", "cut off"),
-    ("link_cut", "link cut"),
+    (alarm::DISK_STALLED, "disk stalled"),
+    (alarm::DAMAGED, "damaged data"),
+    (alarm::DIVERGED, "diverged data"),
+    (alarm::REPLICAS_DIFFER, "replicas differ"),
+    (alarm::CUT_OFF, "cut off"),
+    (alarm::LINK_CUT, "link cut"),
 ];
 
 /// The figures of the whole store. Field names are JSON keys.

@@ -2,6 +2,7 @@
 
 use std::{future::Future, sync::Arc};
 
+use switchboard_api::alarm;
 use switchboard_api::v1::forget_push_token_request;
 use switchboard_process::{
     tasks::{BackgroundTasks, spawn_tracked},
@@ -73,14 +74,14 @@ pub(super) fn open_channels(
     };
     let metrics = &schedule.metrics;
     let web_push =
-        web_push.map(|sender| (Arc::new(sender), handler("web_push", &metrics.web_push)));
+        web_push.map(|sender| (Arc::new(sender), handler(alarm::WEB_PUSH, &metrics.web_push)));
     let start_native = |sender: Arc<NativeSender>| {
         let handler = handler(sender.channel(), metrics.of_native(&sender));
         (sender.clone(), start_native_queue(sender, handler, tasks))
     };
     Ok(Some(ChannelQueues {
         webhook: webhook
-            .map(|it| start_webhook_queue(it, handler("webhook", &metrics.webhook), tasks)),
+            .map(|it| start_webhook_queue(it, handler(alarm::WEBHOOK, &metrics.webhook), tasks)),
         web_push: (config.web_push_hosts.iter())
             .filter_map(|_| web_push.clone())
             .map(|(sender, handler)| start_web_push_queue(sender, handler, tasks))

@@ -22,6 +22,7 @@ mod tests;
 
 pub(super) use self::{apns::ApnsSender, fcm::FcmSender};
 use super::{http_sender::unix_time_s, push_answer::PushAnswer, wake_up::WakeUp};
+use switchboard_api::alarm;
 
 /// Why the key of a push service cannot be used. The message is printed after the name of the file.
 #[derive(Debug, thiserror::Error)]
@@ -48,8 +49,8 @@ impl NativeSender {
     /// The name of the channel. Its push tokens begin with this name and a colon.
     pub(super) fn channel(&self) -> &'static str {
         match self {
-            Self::Apns(_) => "apns",
-            Self::Fcm(_) => "fcm",
+            Self::Apns(_) => alarm::APNS,
+            Self::Fcm(_) => alarm::FCM,
         }
     }
 

@@ -1,6 +1,7 @@
 //! `backup create|verify|restore|claim-files`
 
 mod create;
+mod prepared_folder;
 mod restore;
 
 use std::{

@@ -5,6 +5,7 @@ use switchboard_output::CommandError;
 use switchboard_process::config::variable_name;
 use switchboard_process::tls::{CertificateRole, CredentialFiles, ProcessCertificate};
 use switchboard_sdk::Credentials;
+use switchboard_transport::is_certificate_expired;
 
 use super::settings::{SettingFlags, leak, list_settings};
 
@@ -42,11 +43,11 @@ impl CredentialArgs {
     /// Loads the certificate and key files, if any are given.
     pub(crate) fn load(&self) -> Result<Credentials, CommandError> {
         self.0.load().map_err(|error| {
-            let error = CommandError::usage(error.to_string());
-            if is_about_expiry(&error) {
-                error.with_help("`switchboard cert renew --dir DIR` renews all certificates")
+            let failure = CommandError::usage(error.to_string());
+            if is_certificate_expired(&error) {
+                failure.with_help("`switchboard cert renew --dir DIR` renews all certificates")
             } else {
-                error
+                failure
             }
         })
     }
@@ -62,11 +63,6 @@ impl CredentialArgs {
         let given = flags.into_iter().filter_map(|(flag, file)| Some((flag, file.as_ref()?)));
         given.flat_map(|(flag, file)| [flag.to_owned(), file.display().to_string()]).collect()
     }
-}
-
-/// The cause reaches a command only as the text of rustls.
-pub(super) fn is_about_expiry(error: &CommandError) -> bool {
-    error.message().contains("certificate expired")
 }
 
 /// Checks that the certificate, if there is one, has all of these roles. Without these roles, the

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::{ArgMatches, Args, parser::ValueSource};
 use futures::{StreamExt as _, future::join_all, stream::FuturesOrdered};
+use switchboard_api::alarm;
 use switchboard_api::v1::cluster_service_client::ClusterServiceClient;
 use switchboard_api::v1::{ItemStatus, ListMovesRequest, ShardMapRequest, StatusResponse};
 use switchboard_output::CommandError;
@@ -13,7 +14,7 @@ use switchboard_sdk::{Client, ClientOptions, Credentials};
 use switchboard_transport::{Endpoint, KeepAlive};
 use tonic::{Code, Status, transport::Channel};
 
-use super::credentials::{CredentialArgs, is_about_expiry};
+use super::credentials::CredentialArgs;
 use super::port_probe::explain_port;
 use crate::limits::NODE_PROBE_TIMEOUT;
 
@@ -155,15 +156,16 @@ impl StoreArgs {
         let answers = self.query_join_status(credentials, NODE_PROBE_TIMEOUT).await;
         let mut explanations = Vec::new();
         for (address, answer) in self.store.iter().zip(&answers) {
-            let JoinStatus::Failed(failure) = answer else { continue };
-            let error = CommandError::new(format!("{}: {failure}", no_answer_message(address)));
-            if is_about_expiry(&error) {
+            if let JoinStatus::Expired(failure) = answer {
+                let error = CommandError::new(format!("{}: {failure}", no_answer_message(address)));
                 return error.with_help(
                     "the certificate of this node has expired: renew it with `switchboard cert \
                      renew`, and copy it to the node, which needs no restart",
                 );
             }
-            explanations.push(explain_port(address, credentials, failure));
+            if let JoinStatus::Failed(failure) = answer {
+                explanations.push(explain_port(address, credentials, failure));
+            }
         }
         if let Some(error) = join_all(explanations).await.into_iter().flatten().next() {
             return error;
@@ -204,7 +206,9 @@ impl StoreArgs {
             match answer {
                 JoinStatus::Member => return None,
                 JoinStatus::Refused(reason) => return Some(wrong_role_error(&reason)),
-                JoinStatus::Silent | JoinStatus::Failed(_) => is_any_silent = true,
+                JoinStatus::Silent | JoinStatus::Failed(_) | JoinStatus::Expired(_) => {
+                    is_any_silent = true
+                }
                 JoinStatus::NoCluster => {}
             }
         }
@@ -261,7 +265,7 @@ impl StoreArgs {
             match JoinStatus::request(address, &credentials, CALL_TIMEOUT).await {
                 JoinStatus::Member => return Ok((channel(address, &credentials).await?, address)),
                 JoinStatus::NoCluster | JoinStatus::Refused(_) => has_answer = true,
-                JoinStatus::Failed(_) | JoinStatus::Silent => {}
+                JoinStatus::Failed(_) | JoinStatus::Expired(_) | JoinStatus::Silent => {}
             }
         }
         // An invalid address has an exit code of its own.
@@ -282,6 +286,8 @@ enum JoinStatus {
     Refused(String),
     /// The connection or the call has failed, with this cause.
     Failed(String),
+    /// The connection has failed because the certificate of the node has expired, with this cause.
+    Expired(String),
     Silent,
 }
 
@@ -289,7 +295,13 @@ impl JoinStatus {
     async fn request(address: &str, credentials: &Credentials, timeout: Duration) -> Self {
         let ask = async {
             let endpoint = endpoint(address, credentials).map_err(|it| format_with_causes(&it))?;
-            let channel = endpoint.connect().await.map_err(|it| format_with_causes(&it))?;
+            let channel = match endpoint.connect().await {
+                Ok(channel) => channel,
+                Err(error) if switchboard_transport::is_certificate_expired(&error) => {
+                    return Ok(Self::Expired(format_with_causes(&error)));
+                }
+                Err(error) => return Err(format_with_causes(&error)),
+            };
             match ClusterServiceClient::new(channel).shard_map(ShardMapRequest {}).await {
                 Ok(map) if map.get_ref().shards > 0 => Ok(Self::Member),
                 Ok(_) => Ok(Self::NoCluster),
@@ -316,7 +328,7 @@ fn describe_failed_call(status: &Status) -> String {
 }
 
 fn is_cut_off(status: &StatusResponse) -> bool {
-    status.alarm_names.iter().any(|name| name == "cut_off")
+    status.alarm_names.iter().any(|name| name == alarm::CUT_OFF)
 }
 
 /// Returns a channel to the node if the leader of the meta group answers through it.

@@ -5,7 +5,7 @@ use std::{pin::pin, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::{FutureExt as _, TryFutureExt as _};
 use switchboard_api::{
-    NO_PUSH_TOKEN,
+    NO_PUSH_TOKEN, alarm,
     device::v1::{
         Hello, ServerFrame, Welcome, client_frame, error::Code, redirect::Reason,
         server_frame::Frame,
@@ -304,7 +304,7 @@ fn check_claim_result(
         ItemStatus::UnknownGateway => Err(lease_lost_reason(&gateway.connections)),
         ItemStatus::Fenced => {
             GatewayMetrics::count_refused_token(TokenRefusal::Revoked.reason());
-            let is_clock_right = !gateway.alarms.names().contains(&"clock");
+            let is_clock_right = !gateway.alarms.names().contains(&alarm::CLOCK);
             let refusal = token.refusal_if_revoked(is_clock_right.then_some(arrived_at_ms));
             Err(token_refused_reason(refusal))
         }

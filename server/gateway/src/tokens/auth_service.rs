@@ -13,7 +13,10 @@ use switchboard_process::{
     telemetry::LogThrottle,
 };
 use switchboard_transport::decode_text;
-use tokio::{sync::Semaphore, time::timeout};
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, timeout},
+};
 use tracing::warn;
 
 use super::{
@@ -31,6 +34,10 @@ const AUTH_REQUESTS_IN_FLIGHT_MAX: usize = 256;
 
 /// Minimum interval between warnings that tokens cannot be checked.
 const AUTH_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// A failed request counts as a refusal of clients for this long. Its alarm lasts until the next
+/// login, which may be hours away.
+pub(super) const AUTH_FAILURE_MEMORY: Duration = Duration::from_secs(60);
 
 /// Maximum size of a response from `auth_url`.
 const AUTH_ANSWER_BYTES_MAX: usize = 16 * 1024;
@@ -60,8 +67,8 @@ pub(super) struct AuthService {
     url: Uri,
     http: Arc<HttpClient>,
     user_claim: Option<String>,
-    /// Why the last request has failed.
-    failure: Mutex<Option<String>>,
+    /// When and why the last request has failed.
+    failure: Mutex<Option<(Instant, String)>>,
     in_flight: Semaphore,
     answers: GrantCache,
     /// Limits how often a failure of the service is logged.
@@ -79,7 +86,12 @@ impl AuthService {
 
     pub(super) fn alarm(&self) -> Option<String> {
         let failure = self.failure.lock();
-        failure.as_ref().map(|cause| format!("cannot check login tokens at `auth_url`: {cause}"))
+        let (_, cause) = failure.as_ref()?;
+        Some(format!("cannot check login tokens at `auth_url`: {cause}"))
+    }
+
+    pub(super) fn has_failed_lately(&self) -> bool {
+        self.failure.lock().as_ref().is_some_and(|(at, _)| at.elapsed() < AUTH_FAILURE_MEMORY)
     }
 
     /// Checks the token of `hello`. The answer is cached for a short time only, so that the service
@@ -93,7 +105,7 @@ impl AuthService {
         }
         let claims = timeout(AUTH_REQUEST_TIMEOUT, self.request_claims(hello)).await;
         let claims = claims.unwrap_or_else(|_| Err("no answer in time".to_owned()));
-        *self.failure.lock() = claims.as_ref().err().cloned();
+        *self.failure.lock() = claims.as_ref().err().map(|cause| (Instant::now(), cause.clone()));
         let claims = claims.map_err(|error| self.report_failure(&error))?;
         let claims = claims.ok_or(TokenRefusal::Rejected)?;
         let mut grant = claims.check_answer(hello, self.user_claim.as_deref(), unix_ms())?;

@@ -258,6 +258,11 @@ impl LoginKeys {
         self.ring.read().sources.iter().any(|keys| !keys.is_empty())
     }
 
+    /// True if some source has given no key, so that all tokens of its issuer are refused.
+    pub(super) fn has_empty_source(&self) -> bool {
+        self.ring.read().sources.iter().any(|keys| keys.is_empty())
+    }
+
     /// Describes the problems that prevent logins. A URL that is down is not such a problem while
     /// its last keys are still loaded.
     pub(super) fn alarm(&self) -> Option<String> {

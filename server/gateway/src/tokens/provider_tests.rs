@@ -17,9 +17,14 @@ use base64::{
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use switchboard_api::device::v1::{Hello, error::Code};
-use switchboard_process::config::ConfigSources;
+use switchboard_process::{
+    config::ConfigSources,
+    http_client::{HttpClient, tls_config},
+};
+use switchboard_sdk::Alarms;
 
 use super::{
+    auth_service::{AUTH_FAILURE_MEMORY, AuthService},
     key_formats::{LoginKeyFault, read_public_keys, read_shared_secret},
     mint::to_pem,
     refusal::TokenRefusal,
@@ -121,7 +126,9 @@ async fn log_in(checker: &TokenChecker, user: &str, token: &str) -> Result<(), T
 }
 
 fn key_alarm(checker: &TokenChecker) -> String {
-    checker.alarms()[0].1.clone().unwrap_or_default()
+    let alarms = Alarms::default();
+    checker.update_alarms(&alarms);
+    alarms.list().concat()
 }
 
 #[tokio::test]
@@ -240,6 +247,18 @@ async fn the_user_may_be_a_number_a_long_subject_or_in_any_claim() {
     let auth_url = Some(serve(Router::new().fallback(answer)).await);
     let checker = new_checker(&GatewayConfig { auth_url, ..GatewayConfig::default() });
     assert_eq!(log_in(&checker, "42", "opaque").await, Ok(()));
+}
+
+#[tokio::test]
+async fn an_old_failure_of_the_login_service_is_an_alarm_but_no_refusal() {
+    let url = serve(Router::new().fallback(async || StatusCode::BAD_GATEWAY)).await;
+    let http = Arc::new(HttpClient::new(tls_config([]).unwrap()));
+    let service = AuthService::new(url.parse().unwrap(), None, http);
+    service.check(&hello("opaque")).await.unwrap_err();
+    assert!(service.has_failed_lately());
+    tokio::time::pause();
+    tokio::time::advance(AUTH_FAILURE_MEMORY).await;
+    assert!(service.alarm().is_some() && !service.has_failed_lately());
 }
 
 #[tokio::test]

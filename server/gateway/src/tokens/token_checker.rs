@@ -2,8 +2,9 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use switchboard_api::{device::v1::Hello, limits::TOKEN_BYTES_MAX};
+use switchboard_api::{alarm, device::v1::Hello, limits::TOKEN_BYTES_MAX};
 use switchboard_process::http_client::{HttpClient, tls_config};
+use switchboard_sdk::Alarms;
 use tracing::warn;
 
 use super::{
@@ -93,12 +94,14 @@ impl TokenChecker {
         self.service.is_some() || self.keys.as_ref().is_none_or(|keys| keys.has_key())
     }
 
-    /// Returns the name of each alarm, and its text while it is raised.
-    pub(crate) fn alarms(&self) -> [(&'static str, Option<String>); 2] {
-        [
-            ("login_keys", self.keys.as_ref().and_then(|keys| keys.alarm())),
-            ("auth_url", self.service.as_ref().and_then(AuthService::alarm)),
-        ]
+    /// Raises or clears the alarms about the keys and about `auth_url`.
+    pub(crate) fn update_alarms(&self, alarms: &Alarms) {
+        if let Some(keys) = &self.keys {
+            alarms.set_with_verdict(alarm::LOGIN_KEYS, keys.alarm(), keys.has_empty_source());
+        }
+        if let Some(service) = &self.service {
+            alarms.set_with_verdict(alarm::AUTH_URL, service.alarm(), service.has_failed_lately());
+        }
     }
 
     /// Loads the keys again when they change. Returns only if no keys are configured.

@@ -8,6 +8,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use parking_lot::Mutex;
+use switchboard_api::alarm;
 use switchboard_api::v1::{
     self,
     memory_response::{Machine, Replica},
@@ -188,7 +189,7 @@ impl MemoryWatch {
         let usage = format!("this node uses {used} of its {total} MiB of memory");
         if own.is_almost_full() {
             let effect = if own.is_exhausted() { ", so values cannot grow" } else { "" };
-            Some(("memory", format!("{usage}{effect}: give it more, or delete data")))
+            Some((alarm::MEMORY, format!("{usage}{effect}: give it more, or delete data")))
         } else if is_last_chance_to_split(own, largest_shard_bytes)
             && self.replicas.active_split().is_none()
         {
@@ -196,7 +197,7 @@ impl MemoryWatch {
                 "{usage}, and soon has no room for the copy that a split needs: to grow beyond these \
                  machines, run `switchboard shard split` now"
             );
-            Some(("split_memory", text))
+            Some((alarm::SPLIT_MEMORY, text))
         } else {
             None
         }

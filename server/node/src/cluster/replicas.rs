@@ -35,6 +35,8 @@ pub struct Replicas {
     /// True if this node has started with `peers` and without data.
     expects_founding: AtomicBool,
     scan_threads: Arc<tokio::sync::Semaphore>,
+    /// When a client has last presented an unknown API key. The lock is held for one access.
+    pub(crate) unknown_key_at: parking_lot::Mutex<Option<Instant>>,
 }
 
 impl Replicas {
@@ -43,6 +45,7 @@ impl Replicas {
             peers: peers.clone(),
             expects_founding: AtomicBool::new(false),
             scan_threads: Arc::new(tokio::sync::Semaphore::new(limits::SCAN_THREADS_MAX)),
+            unknown_key_at: parking_lot::Mutex::default(),
             raft,
             activity: Arc::new(ActivityHistory::new(Instant::now())),
         });

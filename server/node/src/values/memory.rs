@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use switchboard_api::alarm;
 use switchboard_engine::{
     Command, FormatFeature, GroupId, META_GROUP, ShardRange, ValueKey, ValueOutcome, ValueReply,
 };
@@ -110,7 +111,7 @@ impl ValueMemory {
     }
 
     pub(super) fn alarms(&self) -> impl Iterator<Item = (&'static str, String)> {
-        let at_limit = self.explain_limit().map(|text| ("memory", text));
+        let at_limit = self.explain_limit().map(|text| (alarm::MEMORY, text));
         at_limit.into_iter().chain(self.watch.alarm())
     }
 

@@ -27,8 +27,6 @@ use crate::{
     },
 };
 
-pub const CLIENT_MEMORY_ALARM: &str = "client_memory";
-
 /// A refused call counts as waiting for this long, because its client repeats it.
 const REFUSED_CALL_WAIT: Duration = Duration::from_secs(1);
 
@@ -45,6 +43,8 @@ pub struct MemoryPressure {
     cuts: [AtomicU64; CutReason::ALL.len()],
     /// When the alarm last had a cause. The lock is held for one access.
     alarm_raised_at: Mutex<Option<Instant>>,
+    /// When a call was last refused. The lock is held for one access.
+    refused_at: Mutex<Option<Instant>>,
 }
 
 /// Counts a call as waiting until it is dropped.
@@ -105,7 +105,13 @@ impl MemoryPressure {
         (raised_at.elapsed() < BUDGET_ALARM_TIME).then(|| text.to_owned())
     }
 
+    #[must_use]
+    pub fn has_refused_lately(&self) -> bool {
+        self.refused_at.lock().is_some_and(|at| at.elapsed() < BUDGET_ALARM_TIME)
+    }
+
     pub fn count_refusal(&self) {
+        *self.refused_at.lock() = Some(Instant::now());
         self.refused_calls.fetch_add(1, Relaxed);
     }
 

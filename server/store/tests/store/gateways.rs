@@ -44,6 +44,8 @@ async fn processes_are_listed_by_kind_and_renew_their_leases() {
         connections,
         load: 0.25,
         alarms: vec!["é".repeat(512)],
+        alarm_names: vec!["own".to_owned()],
+        refusing_alarm_names: vec!["own".to_owned()],
     };
     requests.send(renewal(one, 42)).await.unwrap();
     let answer = answers.message().await.unwrap().unwrap();
@@ -60,6 +62,7 @@ async fn processes_are_listed_by_kind_and_renew_their_leases() {
     assert_eq!((info.name.as_str(), info.address.as_str()), ("one", "127.0.0.1:1"));
     assert_eq!((info.connections, info.load), (42, 0.25));
     assert_eq!(info.alarms, ["é".repeat(256)], "a long alarm is shortened");
+    assert_eq!([&info.alarm_names, &info.refusing_alarm_names], [&["own"]; 2]);
     assert!(info.lease_ms_left <= 10_000 && info.registered_at_ms > 0);
     assert_eq!(list_processes(&mut store, Kind::Chat, false).await[0].gateway_id, chat.0);
 

@@ -6,7 +6,7 @@ use futures::future::join_all;
 use switchboard_api::v1::{self, ValueRef, ValueWrite, value_service_client::ValueServiceClient};
 use switchboard_harness::RespClient;
 use switchboard_process::{
-    budget::{CLIENT_MEMORY_ALARM, CutReason},
+    budget::CutReason,
     tls::{CertificateAuthority, CertificateRole},
 };
 use tokio::{
@@ -181,7 +181,7 @@ async fn stalled_uploads_are_cut_for_those_that_wait_and_raise_the_alarm() {
     assert_eq!(client.read().await, "OK");
     wait_until("a cut", async || budget.pressure().cuts(CutReason::Slow) > 0).await;
     let status = node.store.cluster.status(v1::StatusRequest::default()).await.unwrap();
-    assert!(status.into_inner().alarm_names.contains(&CLIENT_MEMORY_ALARM.to_owned()));
+    assert!(status.into_inner().alarm_names.contains(&"client_memory".to_owned()));
     stalled.shutdown().await;
     node.shutdown().await;
 }

@@ -125,7 +125,11 @@ fn restored_nodes_start_as_a_whole_cluster_that_outlasts_a_zone() {
     nodes[0].respawn().unwrap();
     nodes[1].respawn().unwrap();
     let added = server_binary("store").start_store(5, &dir.path().join("added"), &[]).unwrap();
-    ask(&nodes[2], &format!("node add 5 {} --zone b", added.arg("--listen")));
+    let add = |zone: &str| format!("node add 5 {} --zone {zone}", added.arg("--listen"));
+    let refused = crate::support::operate(&nodes[2], &add("B"));
+    assert!(text(&refused.stderr).contains("only in case or spaces"), "{refused:?}");
+    assert_eq!(list_field(&ask_json(&nodes[2], "node list"), "zone").len(), 4);
+    ask(&nodes[2], &add("b"));
     ask(&nodes[2], "node drain 3 --wait");
     ask(&added, "shard compare");
     assert_eq!(ask(&added, "value get ann"), "new");
@@ -220,6 +224,10 @@ fn a_restore_with_bad_input_names_the_cause_and_changes_no_file() {
         (&file, "--peers 4294967296=a:1", 2, "is too high"),
         (&file, "--peers 1=a:1 --zone 2=b", 2, "node 2 has a zone, but is not among the peers"),
         (&file, "--peers 1=a:1 --zone 1=a,1=b", 2, "node 1 has two zones"),
+        (&file, "--peers 2=a:1,3=b:1 --zone 2=x,3=X", 2, "only in case or spaces"),
+        (&file, "--peers 1=a:1,2=b:1 --zone 2=A", 1, "only in case or spaces"),
+        (&file, "--peers 1=a:1 --prepared .", 2, "cannot be used with"),
+        (&file, "--prepared .", 2, "has no folder of a node"),
         (&file, &long_zone, 2, "longer than 64 bytes"),
         (&file, "--peers 1=a:1 --data x", 2, "cannot be used with"),
         (&file, "", 2, "--peers"),

@@ -63,7 +63,7 @@ fn events_survive_a_restart_and_a_loop_of_flushes_is_one_event() {
 }
 
 #[test]
-fn the_status_fails_while_writes_are_refused_for_memory() {
+fn the_status_fails_and_the_alert_fires_while_writes_are_refused_for_memory() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = command(single_store_args(dir.path()));
     store.env("SWITCHBOARD_LIMITS__VALUE_MEMORY_BYTES_MAX", "1048576");
@@ -78,6 +78,15 @@ fn the_status_fails_while_writes_are_refused_for_memory() {
     let output = run(status);
     assert_eq!(output.status.code(), Some(1));
     assert!(text(&output.stderr).contains("writes are refused"), "{}", text(&output.stderr));
+    wait_for_refusal_metric(&node);
+}
+
+/// Waits for the metric on which the alert `SwitchboardClientsRefused` fires.
+pub(crate) fn wait_for_refusal_metric(node: &TestProcess) {
+    let http = node.address("store-http").unwrap();
+    wait_until("the metric shows the refusals", || {
+        http_get(http, "/metrics").1.contains("\nswitchboard_cluster_refusing 1\n")
+    });
 }
 
 #[tokio::test]

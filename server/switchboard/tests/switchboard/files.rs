@@ -144,7 +144,7 @@ async fn a_bucket_in_another_region_is_an_alarm_and_an_error_for_the_sender() {
         secret.path().display()
     ));
     let status = ["cluster", "status", "--store", &devices.dev.address("store-grpc")];
-    wait_until("the alarm names the region", || run_successfully(status).contains("eu-west-1"));
+    wait_until("the alarm names the region", || text(&run(status).stderr).contains("eu-west-1"));
     let send = ["send", "bob", "--file", secret.path().to_str().unwrap()];
     devices.expect_error("alice", &send, "the storage of files has failed");
 }

@@ -9,6 +9,7 @@ use axum::http::{StatusCode, request::Parts};
 use switchboard_harness::{TIMEOUT, dev_args, http_get, parse_json, wait_until};
 
 use crate::dev::{read_api_response, request_api};
+use crate::events::wait_for_refusal_metric;
 use crate::support::{DevServer, command, run, run_successfully, spawn, start_process, text};
 
 /// Starts a server that gives one answer to all requests. Returns its URL and the requests.
@@ -39,7 +40,7 @@ fn an_empty_variable_does_not_turn_logins_off() {
 }
 
 #[test]
-fn a_gateway_that_gets_no_keys_through_its_proxy_is_not_ready_and_says_why() {
+fn a_gateway_that_gets_no_keys_through_its_proxy_is_not_ready_and_fails_the_status() {
     let data = tempfile::tempdir().unwrap();
     let (proxy, requests) = serve(StatusCode::NOT_FOUND, "");
     let mut store = start_process(dev_args(data.path()));
@@ -59,6 +60,13 @@ fn a_gateway_that_gets_no_keys_through_its_proxy_is_not_ready_and_says_why() {
         run_successfully(["gateway-ctl", "list", "--store", &store_address]).contains("answers 404")
     });
     assert!(http_get(http, "/readyz").0.contains(" 503 "));
+
+    let status = run(["cluster", "status", "--output=json", "--store", &store_address]);
+    assert_eq!(status.status.code(), Some(1));
+    let problem = &parse_json(&text(&status.stdout))["problems"][0];
+    assert_eq!(problem["severity"], "critical", "{problem}");
+    assert!(problem["remedy"].as_str().unwrap().contains("answers 404"), "{problem}");
+    wait_for_refusal_metric(&store);
 }
 
 #[test]

@@ -9,6 +9,7 @@ use std::process::Output;
 use switchboard_harness::{TestProcess, free_address, parse_json, wait_until};
 use switchboard_process::tls::{CertificateRequest, CertificateRole, Identity};
 
+use crate::dev::request_api;
 use crate::support::{
     binary, command, run, run_successfully, single_store_args, start_process, start_ready, text,
 };
@@ -164,6 +165,86 @@ fn a_single_node_gets_its_keys_only_once() {
     node.restart().unwrap();
     node.wait_ready().unwrap();
     assert!(has_keys(1) && !founding.exists());
+}
+
+/// Backs up a prepared node with the value `k`, after its password for Redis was revoked.
+fn back_up_prepared_node(out: &Path) -> String {
+    prepare(out, 1);
+    let _node = start_node(out, 1);
+    wait_until("the node has its keys", || list_keys(out).is_some_and(|keys| keys.len() == 2));
+    let file = out.join("backup.sbb").display().to_string();
+    let revoke = format!("key revoke {}", list_keys(out).unwrap()["redis"]);
+    for line in ["value put k v", &revoke, &format!("backup create {file}")] {
+        assert!(operate(out, line).status.success(), "{line}");
+    }
+    file
+}
+
+/// Restores `count` nodes into their folders in `out`. Returns the names of the added keys.
+fn restore_into(out: &Path, count: usize, file: &str, flag: &str) -> serde_json::Value {
+    let restored = out.join("restored");
+    let out_flag = format!("--out={}", restored.display());
+    let result = run_successfully(["backup", "restore", file, flag, &out_flag, "--output=json"]);
+    for id in 1..=count {
+        let name = format!("node-{id}");
+        fs::rename(restored.join(&name), out.join(&name).join("data")).unwrap();
+    }
+    parse_json(&result)["added_api_keys"].clone()
+}
+
+/// Returns the status line of a request with the folder's password.
+fn read_with_password(out: &Path, node: &TestProcess) -> String {
+    let password = fs::read_to_string(out.join("operator/redis-password")).unwrap();
+    let address = node.address("store-http").unwrap().to_string();
+    let response = request_api(&address, password.trim(), "GET /v1/values/k", "");
+    response.lines().next().unwrap().to_owned()
+}
+
+#[test]
+fn a_restore_onto_newly_prepared_machines_adds_their_passwords_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = back_up_prepared_node(&dir.path().join("lost"));
+    let out = dir.path().join("new");
+    prepare(&out, 3);
+    let added = restore_into(&out, 3, &file, &format!("--prepared={}", out.display()));
+    assert_eq!(added, serde_json::json!(["redis", "haproxy"]));
+    let mut nodes = [1, 2, 3].map(|id| start_node(&out, id));
+    for node in &nodes {
+        wait_until("the password works", || read_with_password(&out, node).contains(" 200 "));
+    }
+    wait_until("the status passes", || operate(&out, "cluster status").status.success());
+
+    let revoke = format!("key revoke {}", list_keys(&out).unwrap()["redis"]);
+    assert!(operate(&out, &revoke).status.success());
+    nodes[0].restart().unwrap();
+    nodes[0].wait_ready().unwrap();
+    wait_until("the key stays revoked", || read_with_password(&out, &nodes[0]).contains(" 401 "));
+    assert!(!text(&operate(&out, "cluster status").stdout).contains("first_api_keys"));
+}
+
+#[test]
+fn a_restore_adds_no_key_without_the_flag_and_the_status_names_the_remedy() {
+    let dir = tempfile::tempdir().unwrap();
+    let lost = dir.path().join("lost");
+    let file = back_up_prepared_node(&lost);
+    let out = dir.path().join("new");
+    let addresses = prepare(&out, 1);
+    let added = restore_into(&out, 1, &file, &format!("--peers=1={}", addresses[0]));
+    assert_eq!(added, serde_json::json!([]));
+    let mut node = start_node(&out, 1);
+    node.wait_ready().unwrap();
+    // Clients with a key of the backup would be served.
+    let status = operate(&out, "cluster status");
+    assert!(status.status.success() && text(&status.stdout).contains("key create"), "{status:?}");
+    assert!(read_with_password(&out, &node).contains(" 401 "));
+    let status = operate(&out, "cluster status");
+    assert_eq!(status.status.code(), Some(1));
+    assert!(text(&status.stderr).contains("`first_api_keys`"), "{status:?}");
+
+    // With the flag, the old folder brings back its revoked key, and only that one.
+    fs::remove_dir_all(lost.join("node-1/data")).unwrap();
+    let added = restore_into(&lost, 1, &file, &format!("--prepared={}", lost.display()));
+    assert_eq!(added, serde_json::json!(["redis"]));
 }
 
 fn prepare_with_names(out: &Path) -> String {

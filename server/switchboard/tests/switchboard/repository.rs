@@ -1,5 +1,6 @@
 //! Checks of the repository itself: its structure, its documentation and its generated files.
 
+mod alarms;
 mod dependencies;
 mod documentation;
 mod metrics;

@@ -15,6 +15,10 @@ fn problems(view: &ClusterView) -> Vec<String> {
     find_problems(view).into_iter().map(describe).collect()
 }
 
+fn raise(name: &str, refuses_clients: bool) -> AlarmView {
+    AlarmView { text: "text".to_owned(), name: name.to_owned(), refuses_clients }
+}
+
 #[test]
 fn a_healthy_cluster_needs_no_attention() {
     assert_eq!(problems(&ClusterView::for_test(3)), [""; 0]);
@@ -28,12 +32,14 @@ fn own_gateways_need_no_chat_process() {
     view.gateways[0].address = NO_ADDRESS.to_owned();
     assert_eq!(problems(&view), [""; 0]);
     view.gateways.push(Default::default());
-    assert_eq!(problems(&view), ["Warning: No chat process is registered"]);
+    assert_eq!(problems(&view), ["Critical: No chat process is registered"]);
 }
 
 #[test]
 fn gateways_are_missed_only_where_a_messenger_has_run() {
     let mut view = ClusterView { gateways: Vec::new(), ..ClusterView::for_test(3) };
+    assert_eq!(problems(&view), ["Critical: No gateway is registered"]);
+    view.chats.clear();
     assert_eq!(problems(&view), ["Warning: No gateway is registered"]);
     view.store.has_messenger = false;
     assert_eq!(problems(&view), [""; 0]);
@@ -42,8 +48,7 @@ fn gateways_are_missed_only_where_a_messenger_has_run() {
 #[test]
 fn missing_copies_are_made_by_a_rebalance() {
     let mut view = ClusterView::for_test(3);
-    view.nodes[0].alarms.push("1 of 3".to_owned());
-    view.nodes[0].report.alarm_names.push(COPIES_ALARM.to_owned());
+    view.nodes[0].alarms.push(raise(alarm::COPIES, false));
     assert_eq!(problems(&view), ["Warning: Copies are missing"]);
     assert_eq!(find_problems(&view)[0].action, Some(RemedyAction::Rebalance));
 }
@@ -80,15 +85,15 @@ fn the_most_urgent_comes_first() {
     let stalled = |shard| MoveView { shard, stalled: Some("why".to_owned()), ..Default::default() };
     view.moves = vec![stalled(1), MoveView::default(), stalled(2)];
     view.gateways[0].name = "edge".to_owned();
-    view.gateways[0].alarms.push("set `advertise`".to_owned());
+    view.gateways[0].alarms.push(raise(alarm::ADVERTISE, false));
     view.chats.clear();
     let expected = [
         "Critical: The disk of node 3 is almost full",
+        "Critical: No chat process is registered",
         "Warning: Node 1 has lost its disk and is getting its replicas back",
         "Warning: Node 2 is up to 1000 entries behind",
         "Warning: Moving shards 1 and 2 has stalled: why",
         "Warning: Gateway edge has an alarm",
-        "Warning: No chat process is registered",
         "Notice: All nodes can read a newer storage format",
     ];
     assert_eq!(problems(&view), expected);
@@ -135,14 +140,12 @@ fn a_check_fails_if_clients_are_refused_a_node_is_lost_or_a_replica_is_wrong() {
         ("replicas_differ", false, true),
     ] {
         let mut view = ClusterView::for_test(3);
-        view.nodes[1].alarms.push("text".to_owned());
-        view.nodes[1].report.alarm_names.push(name.to_owned());
-        view.nodes[1].report.refusing_alarm_names.extend(refuses.then(|| name.to_owned()));
+        view.nodes[1].alarms.push(raise(name, refuses));
         assert_eq!(fails(&view), expected, "{name}");
         assert_eq!(find_problems(&view)[0].line, "node 2: text");
     }
     let mut view = ClusterView::for_test(3);
-    view.gateways[0].alarms.push("the certificate has expired, so new connections fail".to_owned());
+    view.gateways[0].alarms.push(raise(alarm::CERTIFICATE, true));
     assert!(fails(&view));
     let mut view = ClusterView::for_test(4);
     view.lose_node(4);

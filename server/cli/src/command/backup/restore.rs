@@ -1,4 +1,4 @@
-//! `backup restore FILE --data DIR`, and `backup restore FILE --peers … --out DIR`
+//! `backup restore`: onto one node with `--data`, or onto a cluster with `--out`.
 
 use std::os::unix::fs::FileTypeExt as _;
 use std::{
@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use clap::Args;
+use clap::{ArgGroup, Args};
 use indicatif::ProgressBar;
 use switchboard_api::v1;
 use switchboard_engine::{Clock as _, SystemClock};
@@ -18,7 +18,9 @@ use switchboard_store::{
     config::parse_peer, limits::REPLICAS_PER_SHARD,
 };
 
-use super::{count_messages, describe_groups, new_progress_bar, open_backup};
+use super::{
+    count_messages, describe_groups, new_progress_bar, open_backup, prepared_folder::PreparedFolder,
+};
 
 /// A backup may seem this much newer than the restore without a warning.
 const CLOCK_SKEW_MS_MAX: u64 = 5_000;
@@ -31,10 +33,10 @@ const REBALANCE_ADVICE: &str = "the shards are spread by their sizes, as if all 
 
 /// Create the data directories of a new cluster from a backup
 ///
-/// With --peers, each node gets the directory node-ID in --out, with its share of the shards. The
-/// nodes start on them as a whole cluster. The command needs the memory of one shard, and disk space
-/// for up to four times the backup. With --data, one node gets all shards, and needs the memory for
-/// all of them.
+/// With --peers or --prepared, each node gets the directory node-ID in --out, with its share of the
+/// shards. The nodes start on them as a whole cluster. The command needs the memory of one shard,
+/// and disk space for up to four times the backup. With --data, one node gets all shards, and needs
+/// the memory for all of them.
 ///
 /// Verifies the backup first. Each data directory must be missing or empty. Versions, epochs and seqs
 /// continue above those of the old cluster and of all earlier restores. They come from the date, so
@@ -44,7 +46,9 @@ const REBALANCE_ADVICE: &str = "the shards are spread by their sizes, as if all 
 /// --data also takes the backup of an embedded `Store`, or its directory, which is only read. The node
 /// then founds a cluster of one shard: with --single, or by `cluster init` with its address as --store.
 #[derive(Debug, Args)]
+#[command(group(ArgGroup::new("nodes").args(["peers", "prepared"])))]
 #[command(after_help = "Examples:
+  switchboard backup restore /backup/monday.sbb --out restored --prepared sessions
   switchboard backup restore /backup/monday.sbb --out restored \\
       --peers 1=10.0.0.1:7400,2=10.0.0.2:7400,3=10.0.0.3:7400
   switchboard backup restore /backup/monday.sbb --data ./store-data
@@ -60,8 +64,8 @@ pub(crate) struct BackupRestoreArgs {
     #[arg(
         long,
         value_name = "DIR",
-        required_unless_present_any = ["peers", "out"],
-        conflicts_with_all = ["peers", "out", "zone"]
+        required_unless_present_any = ["peers", "prepared", "out"],
+        conflicts_with_all = ["peers", "prepared", "out", "zone"]
     )]
     data: Option<PathBuf>,
     /// Id of the node that will use --data
@@ -70,7 +74,7 @@ pub(crate) struct BackupRestoreArgs {
         value_name = "N",
         default_value = "1",
         value_parser = clap::value_parser!(u64).range(1..),
-        conflicts_with_all = ["peers", "out"]
+        conflicts_with_all = ["peers", "prepared", "out"]
     )]
     node_id: u64,
     /// All nodes of the new cluster as ID=HOST:PORT, each with the address that it advertises
@@ -82,11 +86,15 @@ pub(crate) struct BackupRestoreArgs {
         requires = "out"
     )]
     peers: Vec<v1::NodeInfo>,
-    /// Directory for the data directories of --peers; created if missing
-    #[arg(long, value_name = "DIR", requires = "peers")]
+    /// Take the nodes from this --out of `cluster prepare`, and add its passwords as API keys. An
+    /// old folder brings back its revoked keys
+    #[arg(long, value_name = "DIR", requires = "out")]
+    prepared: Option<PathBuf>,
+    /// Directory for the data directories of the nodes; created if missing
+    #[arg(long, value_name = "DIR", requires = "nodes")]
     out: Option<PathBuf>,
-    /// Zones of --peers as ID=ZONE; an empty ZONE means none [default: the zone that the id has in
-    /// the backup]
+    /// Zones of the nodes as ID=ZONE; an empty ZONE means none [default: the zone that the id has
+    /// in the backup]
     #[arg(long, value_name = "1=Z,2=Z,3=Z", value_delimiter = ',', value_parser = parse_zone)]
     zone: Vec<(u64, String)>,
     /// Generation of the new cluster, if a clock is or was wrong; choose one above that of every
@@ -116,13 +124,19 @@ impl BackupRestoreArgs {
         match (&self.data, &self.out) {
             (Some(data), _) => self.restore_onto_node(data, output),
             (None, Some(out)) => self.restore_cluster(out, output),
-            (None, None) => Err(CommandError::usage("give --data, or --peers and --out")),
+            (None, None) => {
+                Err(CommandError::usage("give --data, or --out with --peers or --prepared"))
+            }
         }
     }
 
     fn restore_cluster(&self, out: &Path, output: OutputFormat) -> Result<(), CommandError> {
-        let restore =
-            ClusterRestore::new(&self.peers, &self.zone, out).map_err(CommandError::usage)?;
+        let PreparedFolder { nodes, api_keys } = match &self.prepared {
+            Some(root) => PreparedFolder::read(root)?,
+            None => PreparedFolder { nodes: self.peers.clone(), api_keys: Vec::new() },
+        };
+        let restore = ClusterRestore::new(&nodes, &self.zone, out).map_err(CommandError::usage)?;
+        let restore = restore.with_api_keys(api_keys);
         if self.file.is_dir() {
             let error = format!("{} is a directory, not a backup file", self.file.display());
             return Err(CommandError::new(error)
@@ -164,10 +178,15 @@ impl BackupRestoreArgs {
         // With fewer nodes, each has all shards.
         let remarks =
             Vec::from_iter((nodes.len() > REPLICAS_PER_SHARD).then_some(REBALANCE_ADVICE));
-        let mut lines = vec![group_table.to_string(), node_table.to_string(), of_keys, next_step];
+        let mut lines = vec![group_table.to_string(), node_table.to_string(), of_keys];
+        let added_api_keys =
+            Vec::from_iter(layout.added_api_keys.iter().map(|key| key.name.clone()));
+        lines.push(self.describe_added_keys(&added_api_keys));
+        lines.push(next_step);
         lines.extend(remarks.iter().map(ToString::to_string));
         let result = object! {
             api_keys,
+            added_api_keys,
             nodes,
             remarks,
             cluster_id: format_id(&restored.cluster_id),
@@ -178,6 +197,20 @@ impl BackupRestoreArgs {
             groups,
         };
         output.print(&result, |_| lines.join("\n"))
+    }
+
+    fn describe_added_keys(&self, names: &[String]) -> String {
+        match (&self.prepared, names) {
+            (None, _) => {
+                "no API key was added: the passwords of a new folder of `cluster prepare` \
+                          work only with --prepared"
+                    .to_owned()
+            }
+            (Some(root), []) => format!("{} has no API key that the backup lacks", root.display()),
+            (Some(root), _) => {
+                format!("added the API keys of {}: {}", root.display(), names.join(", "))
+            }
+        }
     }
 
     fn restore_onto_node(&self, data: &Path, output: OutputFormat) -> Result<(), CommandError> {
@@ -250,9 +283,7 @@ impl BackupRestoreArgs {
         let cause = format_with_causes(error);
         let failure = CommandError::new(format!("cannot restore {}: {cause}", self.file.display()));
         match error {
-            RestoreError::NotCluster => {
-                failure.with_help("use --data instead of --peers and --out")
-            }
+            RestoreError::NotCluster => failure.with_help("use --data instead of --out"),
             RestoreError::NoSpace { .. } => failure.with_help(
                 "nothing was written: choose another --out, or mount a disk at each node-ID in it",
             ),

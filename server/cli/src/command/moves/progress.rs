@@ -33,6 +33,8 @@ enum ProgressDisplay {
 }
 
 struct PrintedLine {
+    /// The start of `text`, without the figures.
+    step: String,
     text: String,
     at: Instant,
 }
@@ -152,13 +154,13 @@ impl ProgressDisplay {
             }
             ProgressDisplay::Lines { last } => {
                 let text = format_progress_line(info);
+                let step = format_step(info);
                 let is_due = last.get(&planned).is_none_or(|line| {
-                    stable_part(&line.text) != stable_part(&text)
-                        || (line.text != text && line.at.elapsed() >= LINE_INTERVAL)
+                    line.step != step || (line.text != text && line.at.elapsed() >= LINE_INTERVAL)
                 });
                 if is_due {
                     telemetry::print(&text);
-                    last.insert(planned, PrintedLine { text, at: Instant::now() });
+                    last.insert(planned, PrintedLine { step, text, at: Instant::now() });
                 }
             }
             ProgressDisplay::Json { last } => {
@@ -178,12 +180,17 @@ fn new_move_progress_bar() -> ProgressBar {
     ProgressBar::new(0).with_style(progress_style(template))
 }
 
-/// The state of a move in one line. The part after the first comma changes continuously.
-fn format_progress_line(info: &MoveInfo) -> String {
+fn format_step(info: &MoveInfo) -> String {
     let mut text = format!("{}: {}", PlannedMove::from(info), step_name(info));
     if !info.stalled.is_empty() {
         text += &format!(" (stalled: {})", info.stalled);
     }
+    text
+}
+
+/// The step of a move, followed by figures that change continuously.
+fn format_progress_line(info: &MoveInfo) -> String {
+    let mut text = format_step(info);
     if info.step() == MoveStep::MoveCatchingUp && info.last_index > 0 {
         text += &format!(", entry {} of {}", info.matched_index, info.last_index);
     }
@@ -191,10 +198,6 @@ fn format_progress_line(info: &MoveInfo) -> String {
         text += &format!(", {:.1} MiB sent", info.snapshot_bytes as f64 / f64::from(1 << 20));
     }
     text
-}
-
-fn stable_part(description: &str) -> &str {
-    description.split_once(", ").map_or(description, |(stable, _)| stable)
 }
 
 /// The size of each shard, according to the replica that has the most.
@@ -232,7 +235,7 @@ mod tests {
         let mut info = sample_move_info();
         let line = "shard 3: 1 -> 4: catching up, entry 5 of 90, 3.0 MiB sent";
         assert_eq!(format_progress_line(&info), line);
-        assert_eq!(stable_part(line), "shard 3: 1 -> 4: catching up");
+        assert_eq!(format_step(&info), "shard 3: 1 -> 4: catching up");
         info.stalled = "node 4 does not answer".to_owned();
         assert!(format_progress_line(&info).contains("(stalled: node 4 does not answer)"));
         info.aborting = true;

@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use clap::Args;
 use serde::{Deserialize, Serialize};
+use switchboard_api::alarm;
 use switchboard_api::v1;
 use switchboard_output::{
     CommandError, ErrorContext, OutputFormat, object, print_json_line, row, write_json_file,
@@ -120,9 +121,14 @@ pub(super) fn list_remarks(
     plan: &v1::PlanRebalanceResponse,
     nodes: &[v1::list_nodes_response::Node],
 ) -> Vec<String> {
-    let alarms = nodes.iter().flat_map(|it| &it.status).flat_map(|it| &it.alarms);
-    let mut advice = [&plan.split_advice].into_iter().chain(alarms);
-    let advice = advice.find(|text| text.contains("`switchboard shard split "));
+    let statuses = nodes.iter().flat_map(|node| &node.status);
+    let mut alarms = statuses.flat_map(|status| status.alarm_names.iter().zip(&status.alarms));
+    let advice = if plan.split_advice.is_empty() {
+        let split_alarms = [alarm::SPLIT, alarm::SPLIT_MEMORY];
+        alarms.find(|(name, _)| split_alarms.contains(&name.as_str())).map(|(_, text)| text)
+    } else {
+        Some(&plan.split_advice)
+    };
     plan.remarks.iter().chain(&plan.obstacles).chain(advice).cloned().collect()
 }
 

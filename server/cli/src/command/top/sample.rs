@@ -230,7 +230,7 @@ impl NodeSample {
             uptime_ms: node.uptime_ms,
             applied: node.report.shards.iter().map(|it| (it.shard, it.applied_index)).collect(),
             version: node.version.clone(),
-            alarms: node.alarms.clone(),
+            alarms: node.report.alarms.clone(),
             at,
         }
     }

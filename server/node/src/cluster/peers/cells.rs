@@ -15,6 +15,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use switchboard_api::{
+    alarm,
     limits::GRPC_MESSAGE_BYTES_MAX,
     v1::{self, cell_peer_service_client::CellPeerServiceClient},
 };
@@ -108,7 +109,7 @@ impl PeerNodes {
         let unreachable = table.values().filter(|it| it.pick().is_none()).map(|it| &it.cell.name);
         unreachable
             .map(|name| {
-                ("cell", format!("cell {name} is unreachable: see `switchboard cell list`"))
+                (alarm::CELL, format!("cell {name} is unreachable: see `switchboard cell list`"))
             })
             .collect()
     }

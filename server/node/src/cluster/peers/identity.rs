@@ -6,6 +6,7 @@
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Instant};
 
 use parking_lot::MutexGuard;
+use switchboard_api::alarm;
 use switchboard_engine::{NodeInfo, planted::PlantedBug};
 use switchboard_raft::NodeId;
 
@@ -139,12 +140,12 @@ impl PeerNodes {
         let unreached = self
             .is_unreachable
             .load(Ordering::Relaxed)
-            .then(|| ("advertise", self.unreachable_alarm()));
-        let claimed = self.explain_refused_callers().into_iter().map(|text| ("claimed", text));
+            .then(|| (alarm::ADVERTISE, self.unreachable_alarm()));
+        let claimed = self.explain_refused_callers().into_iter().map(|text| (alarm::CLAIMED, text));
         let table = self.table.read();
         let refusals = table.links.iter().filter_map(|(node, links)| {
             Some((
-                "refused",
+                alarm::REFUSED,
                 format!("node {node} refuses this node: {}", links.entries.refusal()?),
             ))
         });

@@ -15,6 +15,7 @@ use std::{sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use switchboard_api::{
     limits::GRPC_MESSAGE_BYTES_MAX,
+    reasons,
     v1::{
         IdentifyRequest, PeerAnswers, PeerHello, peer_answer, peer_call,
         peer_service_client::PeerServiceClient,
@@ -30,8 +31,9 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tonic::{Status, transport::Channel};
+use tonic_types::StatusExt as _;
 
-use super::{claims::OwnClusterSource, handshake::HandshakeError, queue::PeerCallQueue};
+use super::{claims::OwnClusterSource, queue::PeerCallQueue};
 use crate::limits;
 
 /// How often a link checks whether the certificate of its node has been renewed.
@@ -183,8 +185,7 @@ async fn keep_connected(
         };
         fail_all(source);
         let is_refused = end.code() == tonic::Code::FailedPrecondition;
-        early_refusals =
-            if is_refused && is_unannounced(target, &end) { early_refusals + 1 } else { 0 };
+        early_refusals = if is_refused && is_unannounced(&end) { early_refusals + 1 } else { 0 };
         if is_refused && !(1..=UNANNOUNCED_REFUSALS_MAX).contains(&early_refusals) {
             // A refusal lasts until an operator acts, so it is logged once and not at every attempt.
             let address = &target.address;
@@ -259,9 +260,9 @@ async fn pause_until_answered(source: &RequestSource<PeerCallQueue>) -> bool {
 }
 
 /// Whether the peer may only have to learn that it, or this node, has just been added.
-fn is_unannounced(target: &PeerTarget, refusal: &Status) -> bool {
-    let not_member = HandshakeError::NotMember { node: target.hello.from_node_id };
-    [not_member, HandshakeError::NoCluster].iter().any(|it| it.to_string() == refusal.message())
+fn is_unannounced(refusal: &Status) -> bool {
+    let reason = refusal.get_details_error_info().map(|info| info.reason);
+    matches!(reason.as_deref(), Some(reasons::NOT_MEMBER | reasons::NO_CLUSTER))
 }
 
 /// Opens a stream and passes its answers to the callers. Returns why the stream ended.
