@@ -263,7 +263,8 @@ mod tests {
             expires_at_ms: TIME_MS_MAX,
             is_muted: true,
         };
-        let response = v1::EnqueueResponse { results: vec![result; ITEMS_PER_BATCH_MAX] };
+        let response =
+            v1::EnqueueResponse { results: vec![result; ITEMS_PER_BATCH_MAX], faults: Vec::new() };
         let response = v1::EnqueueStreamResponse { id: u64::MAX, response: Some(response) };
         assert_fits("EnqueueStream", &response);
 
@@ -287,7 +288,10 @@ mod tests {
             backlog: u64::MAX,
             ..Default::default()
         };
-        assert_fits("Claim", &v1::ClaimResponse { results: vec![result; ITEMS_PER_BATCH_MAX] });
+        assert_fits(
+            "Claim",
+            &v1::ClaimResponse { results: vec![result; ITEMS_PER_BATCH_MAX], faults: Vec::new() },
+        );
 
         let result = stat_response::Result {
             status,
@@ -303,6 +307,9 @@ mod tests {
             push_token: "x".repeat(FETCH_BYTES_MAX as usize / ITEMS_PER_BATCH_MAX),
             ..Default::default()
         };
-        assert_fits("Stat", &v1::StatResponse { results: vec![result; ITEMS_PER_BATCH_MAX] });
+        assert_fits(
+            "Stat",
+            &v1::StatResponse { results: vec![result; ITEMS_PER_BATCH_MAX], faults: Vec::new() },
+        );
     }
 }

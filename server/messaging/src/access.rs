@@ -65,7 +65,7 @@ impl AccessLists {
                 if has_left || unreached.contains(user) { ItemStatus::Unavailable } else { status };
             change_access_response::Result { status: status.into(), version }
         });
-        Ok(v1::ChangeAccessResponse { results: results.collect() })
+        Ok(v1::ChangeAccessResponse { results: results.collect(), ..Default::default() })
     }
 
     pub(crate) async fn read_access(
@@ -134,7 +134,7 @@ impl AccessLists {
             status: status.into(),
             ..convert::budgets(&self.access_status(user))
         });
-        Ok(v1::ChargeResponse { results: results.collect() })
+        Ok(v1::ChargeResponse { results: results.collect(), ..Default::default() })
     }
 
     /// Reads the user's status from this node's replica, at the time of its last entry.

@@ -4,28 +4,32 @@
 use std::{convert::identity, sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use switchboard_api::{rpc::NodeRequest, shard_of, v1::ItemStatus};
+use switchboard_api::{
+    rpc::NodeRequest,
+    shard_of,
+    v1::{ItemFault, ItemStatus},
+};
 use switchboard_engine::{Command, Reply, SessionRecord, Shard, ShardRange};
 use switchboard_node::{BatchProposal, HoldRule, Replicas};
 use switchboard_raft::{Consistency, Group};
 use tokio::time::timeout;
 use tonic::Status;
 
-use crate::errors;
+use crate::{errors, item_faults::CheckedItem};
 
 /// How long a batch for several shards waits until one of them has confirmed its leader.
 const BATCH_BARRIER_WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// A request with items of many users. The field `split` in the table of rpcs implements this.
 pub trait BatchRequest: NodeRequest + Clone + Sync {
-    type Item: Clone + Send + Sync;
+    type Item: CheckedItem + Clone + Send + Sync;
     type ItemResult: Clone + Default + Send;
 
     fn items_mut(&mut self) -> &mut Vec<Self::Item>;
     fn user(item: &Self::Item) -> &[u8];
     fn hold_rule(&self) -> HoldRule;
     fn into_results(response: Self::Response) -> Vec<Self::ItemResult>;
-    fn into_response(results: Vec<Self::ItemResult>) -> Self::Response;
+    fn into_response(results: Vec<Self::ItemResult>, faults: Vec<ItemFault>) -> Self::Response;
     fn status(result: &Self::ItemResult) -> ItemStatus;
 
     /// True if a leader has decided on the item, although its status is UNAVAILABLE.
@@ -44,6 +48,11 @@ macro_rules! impl_batch_request {
     (@is_decided RevokeRequest $result:ident) => { $result.revoked_at_ms > 0 };
     (@is_decided EraseRequest $result:ident) => { $result.devices > 0 };
     (@is_decided $batch:ident $result:ident) => { false };
+    // No item of this call is invalid.
+    (@response CheckAccessRequest $results:ident $faults:ident) => { Self::Response { $results } };
+    (@response $batch:ident $results:ident $faults:ident) => {
+        Self::Response { $results, $faults }
+    };
     (@mark_as_repeat ClaimRequest $item:ident) => { $item.waited_ms = $item.waited_ms.max(1) };
     (@mark_as_repeat $batch:ident $item:ident) => {};
     (
@@ -72,8 +81,11 @@ macro_rules! impl_batch_request {
                 response.results
             }
 
-            fn into_response(results: Vec<Self::ItemResult>) -> Self::Response {
-                Self::Response { results }
+            fn into_response(
+                results: Vec<Self::ItemResult>,
+                faults: Vec<v1::ItemFault>,
+            ) -> Self::Response {
+                impl_batch_request!(@response $batch results faults)
             }
 
             fn status(result: &Self::ItemResult) -> v1::ItemStatus {

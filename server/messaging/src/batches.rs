@@ -3,13 +3,18 @@
 
 use std::time::Duration;
 
-use switchboard_api::v1::ItemStatus;
+use switchboard_api::v1::{ItemFault, ItemStatus};
 use switchboard_node::{AttemptVerdict, Destination, HoldRule, LeaderCall, PendingOutcomes, Reach};
 use switchboard_raft::NodeId;
 use switchboard_service::grpc::Patience;
 use tonic::{Code, Status};
 
-use crate::{batch_items::BatchRequest, errors, messaging::Messaging};
+use crate::{
+    batch_items::BatchRequest,
+    errors,
+    item_faults::{CheckedItem as _, check_items, list_faults},
+    messaging::Messaging,
+};
 
 struct BatchCall<'a, R> {
     store: &'a Messaging,
@@ -26,6 +31,27 @@ impl<'a, R: BatchRequest> BatchCall<'a, R> {
         let rule = request.hold_rule();
         let items = std::mem::take(request.items_mut());
         (Self { store, empty_request: request, rule }, items)
+    }
+
+    /// A held call keeps its items, so only those that fail are checked again.
+    async fn hold(&self, items: Vec<R::Item>, patience: Patience) -> Result<R::Response, Status> {
+        if patience.hold_max == Some(Duration::ZERO) {
+            return self.attempt_once(items, Reach::AllCells, patience.waited).await;
+        }
+        let outcomes = self.store.forwarder.holder().ask(self, &items[..], patience).await;
+        join_outcomes::<R>(outcomes, |index| items.get(index)?.check().err())
+    }
+
+    /// The attempt consumes the items. Checking them first is cheaper than a copy.
+    async fn attempt_once(
+        &self,
+        items: Vec<R::Item>,
+        reach: Reach,
+        waited: Duration,
+    ) -> Result<R::Response, Status> {
+        let mut faults = check_items(&items);
+        let outcomes = self.store.forwarder.holder().ask_once(self, items, reach, waited).await;
+        join_outcomes::<R>(outcomes, |index| faults.remove(&index))
     }
 }
 
@@ -102,7 +128,7 @@ impl Messaging {
             request.mark_as_repeat();
         }
         let (call, items) = BatchCall::take_items(self, request);
-        join_outcomes::<R>(self.forwarder.holder().ask(&call, items, patience).await)
+        call.hold(items, patience).await
     }
 
     /// Like [`Self::answer_by_leaders`], for a caller who would repeat after an unknown outcome anyway.
@@ -113,7 +139,7 @@ impl Messaging {
     ) -> Result<R::Response, Status> {
         let (mut call, items) = BatchCall::take_items(self, request);
         call.rule.is_repeatable = true;
-        join_outcomes::<R>(self.forwarder.holder().ask(&call, items, patience).await)
+        call.hold(items, patience).await
     }
 
     /// Makes one attempt for each item, at the nodes within `reach`.
@@ -124,12 +150,15 @@ impl Messaging {
         waited: Duration,
     ) -> Result<R::Response, Status> {
         let (call, items) = BatchCall::take_items(self, request);
-        join_outcomes::<R>(self.forwarder.holder().ask_once(&call, items, reach, waited).await)
+        call.attempt_once(items, reach, waited).await
     }
 }
 
 /// The whole call fails only if all its items have the same error.
-fn join_outcomes<R: BatchRequest>(outcomes: Vec<ItemOutcome<R>>) -> Result<R::Response, Status> {
+fn join_outcomes<R: BatchRequest>(
+    outcomes: Vec<ItemOutcome<R>>,
+    find_fault: impl FnMut(usize) -> Option<ItemFault>,
+) -> Result<R::Response, Status> {
     if let Some(Err(first)) = outcomes.first() {
         let is_same = |error: &Status| error.details() == first.details();
         if outcomes.iter().all(|outcome| outcome.as_ref().is_err_and(is_same)) {
@@ -140,7 +169,9 @@ fn join_outcomes<R: BatchRequest>(outcomes: Vec<ItemOutcome<R>>) -> Result<R::Re
         Ok(result) => result,
         Err(error) => R::status_only_result(item_status_of(&error)),
     });
-    Ok(R::into_response(results.collect()))
+    let results = Vec::from_iter(results);
+    let faults = list_faults::<R::Item>(results.iter().map(R::status), find_fault);
+    Ok(R::into_response(results, faults))
 }
 
 /// The status of the items of a request that has failed as a whole.

@@ -18,7 +18,8 @@ use tokio::task::coop::unconstrained;
 use tonic::Status;
 
 use crate::{
-    batch_items::BatchRequest as _, batches::item_status_of, errors, limits, messaging::Messaging,
+    batch_items::BatchRequest as _, batches::item_status_of, errors, item_faults, limits,
+    messaging::Messaging,
 };
 
 impl Messaging {
@@ -128,7 +129,10 @@ impl Messaging {
                 let enqueued = self.answer_by_leaders(request, patience).await;
                 enqueued.unwrap_or_else(|error| refuse_all(item_status_of(&error), items))
             }
-            Err(fault) => refuse_all(fault.status(), items),
+            Err(error) => {
+                let faults = vec![item_faults::fault("", &error)];
+                v1::EnqueueResponse { faults, ..refuse_all(error.status(), items) }
+            }
         };
         v1::EnqueueStreamResponse { id, response: Some(response) }
     }
@@ -145,5 +149,6 @@ fn admit(charge: &mut Charge, request: &v1::EnqueueStreamRequest) -> bool {
 
 /// Refuses every item of a request. The size limit of the decoder bounds the number of items.
 fn refuse_all(status: ItemStatus, items: usize) -> v1::EnqueueResponse {
-    v1::EnqueueResponse { results: vec![v1::EnqueueRequest::status_only_result(status); items] }
+    let results = vec![v1::EnqueueRequest::status_only_result(status); items];
+    v1::EnqueueResponse { results, ..Default::default() }
 }

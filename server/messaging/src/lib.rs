@@ -15,6 +15,7 @@
 //!  leases, chats       gateway and chat processes
 //!    ▼
 //!  batch_items         divides a batch by shard, confirms that this node leads each, and proposes items
+//!  item_faults         names the wrong field of an invalid item
 //!  call_marks          lets the commands of a call take effect once
 //! ```
 //! Leases and session events are in memory, so clients may have to retry after a restart.
@@ -30,6 +31,7 @@ mod chats;
 mod convert;
 mod enqueue_stream;
 mod errors;
+mod item_faults;
 mod keys;
 mod leases;
 pub mod limits;

@@ -127,7 +127,7 @@ impl Mailboxes {
                 None => *result = v1::StatRequest::status_only_result(ItemStatus::Overloaded),
             }
         }
-        Ok(v1::StatResponse { results })
+        Ok(v1::StatResponse { results, ..Default::default() })
     }
 
     fn stat_mailbox(
@@ -209,7 +209,7 @@ impl Mailboxes {
                 other => v1::AckRequest::status_only_result(status_of(other)),
             });
         }
-        Ok(v1::AckResponse { results })
+        Ok(v1::AckResponse { results, ..Default::default() })
     }
 
     /// Answers `MailboxService.Purge`: empties a mailbox.

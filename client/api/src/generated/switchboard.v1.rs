@@ -128,6 +128,20 @@ pub struct MailboxHistory {
     #[prost(uint64, tag = "5")]
     pub acknowledged_seq: u64,
 }
+/// Why an item of a batch is INVALID, or has a field that is TOO_LARGE.
+/// Nodes of release 0.7.0 and earlier do not say.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ItemFault {
+    /// The position of the item in the request, from 0.
+    #[prost(uint32, tag = "1")]
+    pub index: u32,
+    /// The path of the wrong field within the item, such as `from.device`. Empty for the whole item.
+    #[prost(string, tag = "2")]
+    pub field: ::prost::alloc::string::String,
+    /// The wrong value and its limit, for people. The words may change.
+    #[prost(string, tag = "3")]
+    pub message: ::prost::alloc::string::String,
+}
 /// The consistency of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -172,6 +186,7 @@ pub enum ItemStatus {
     Fenced = 2,
     MailboxFull = 3,
     TooLarge = 4,
+    /// The `faults` of the response name the field.
     Invalid = 5,
     /// The gateway id or incarnation is unknown or has ended.
     UnknownGateway = 6,
@@ -272,6 +287,8 @@ pub mod change_access_request {
 pub struct ChangeAccessResponse {
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<change_access_response::Result>,
+    #[prost(message, repeated, tag = "2")]
+    pub faults: ::prost::alloc::vec::Vec<ItemFault>,
 }
 /// Nested message and enum types in `ChangeAccessResponse`.
 pub mod change_access_response {
@@ -379,6 +396,8 @@ pub mod charge_request {
 pub struct ChargeResponse {
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<charge_response::Result>,
+    #[prost(message, repeated, tag = "2")]
+    pub faults: ::prost::alloc::vec::Vec<ItemFault>,
 }
 /// Nested message and enum types in `ChargeResponse`.
 pub mod charge_response {
@@ -1005,6 +1024,8 @@ pub mod claim_request {
 pub struct ClaimResponse {
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<claim_response::Result>,
+    #[prost(message, repeated, tag = "2")]
+    pub faults: ::prost::alloc::vec::Vec<ItemFault>,
 }
 /// Nested message and enum types in `ClaimResponse`.
 pub mod claim_response {
@@ -1128,6 +1149,8 @@ pub mod cancel_claim_request {
 pub struct CancelClaimResponse {
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<cancel_claim_response::Result>,
+    #[prost(message, repeated, tag = "2")]
+    pub faults: ::prost::alloc::vec::Vec<ItemFault>,
 }
 /// Nested message and enum types in `CancelClaimResponse`.
 pub mod cancel_claim_response {
@@ -1162,6 +1185,8 @@ pub mod release_request {
 pub struct ReleaseResponse {
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<release_response::Result>,
+    #[prost(message, repeated, tag = "2")]
+    pub faults: ::prost::alloc::vec::Vec<ItemFault>,
 }
 /// Nested message and enum types in `ReleaseResponse`.
 pub mod release_response {
@@ -1191,6 +1216,8 @@ pub mod unregister_request {
 pub struct UnregisterResponse {
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<unregister_response::Result>,
+    #[prost(message, repeated, tag = "2")]
+    pub faults: ::prost::alloc::vec::Vec<ItemFault>,
 }
 /// Nested message and enum types in `UnregisterResponse`.
 pub mod unregister_response {
@@ -1223,6 +1250,8 @@ pub mod forget_push_token_request {
 pub struct ForgetPushTokenResponse {
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<forget_push_token_response::Result>,
+    #[prost(message, repeated, tag = "2")]
+    pub faults: ::prost::alloc::vec::Vec<ItemFault>,
 }
 /// Nested message and enum types in `ForgetPushTokenResponse`.
 pub mod forget_push_token_response {
@@ -1258,6 +1287,8 @@ pub struct LocateResponse {
     /// docs/protocol.md.
     #[prost(bytes = "bytes", tag = "4")]
     pub packed: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "5")]
+    pub faults: ::prost::alloc::vec::Vec<ItemFault>,
 }
 /// Nested message and enum types in `LocateResponse`.
 pub mod locate_response {
@@ -3145,6 +3176,8 @@ pub mod enqueue_request {
 pub struct EnqueueResponse {
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<enqueue_response::Result>,
+    #[prost(message, repeated, tag = "2")]
+    pub faults: ::prost::alloc::vec::Vec<ItemFault>,
 }
 /// Nested message and enum types in `EnqueueResponse`.
 pub mod enqueue_response {
@@ -3260,6 +3293,8 @@ pub mod ack_request {
 pub struct AckResponse {
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<ack_response::Result>,
+    #[prost(message, repeated, tag = "2")]
+    pub faults: ::prost::alloc::vec::Vec<ItemFault>,
 }
 /// Nested message and enum types in `AckResponse`.
 pub mod ack_response {
@@ -3296,6 +3331,8 @@ pub mod stat_request {
 pub struct StatResponse {
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<stat_response::Result>,
+    #[prost(message, repeated, tag = "2")]
+    pub faults: ::prost::alloc::vec::Vec<ItemFault>,
 }
 /// Nested message and enum types in `StatResponse`.
 pub mod stat_response {
@@ -10536,6 +10573,8 @@ pub struct RevokeRequest {
 pub struct RevokeResponse {
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<revoke_response::Result>,
+    #[prost(message, repeated, tag = "2")]
+    pub faults: ::prost::alloc::vec::Vec<ItemFault>,
 }
 /// Nested message and enum types in `RevokeResponse`.
 pub mod revoke_response {
@@ -10564,6 +10603,8 @@ pub struct EraseRequest {
 pub struct EraseResponse {
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<erase_response::Result>,
+    #[prost(message, repeated, tag = "2")]
+    pub faults: ::prost::alloc::vec::Vec<ItemFault>,
 }
 /// Nested message and enum types in `EraseResponse`.
 pub mod erase_response {
@@ -11189,6 +11230,8 @@ pub struct WriteValuesRequest {
 pub struct WriteValuesResponse {
     #[prost(message, repeated, tag = "1")]
     pub results: ::prost::alloc::vec::Vec<write_values_response::Result>,
+    #[prost(message, repeated, tag = "2")]
+    pub faults: ::prost::alloc::vec::Vec<ItemFault>,
 }
 /// Nested message and enum types in `WriteValuesResponse`.
 pub mod write_values_response {

@@ -55,7 +55,7 @@ impl Mailboxes {
             }
         });
         spans.end(&results, |result| result.status().as_str_name());
-        Ok(v1::EnqueueResponse { results })
+        Ok(v1::EnqueueResponse { results, ..Default::default() })
     }
 
     fn build_enqueue(&self, item: Item, format: u32) -> Result<Command, ItemStatus> {

@@ -129,7 +129,7 @@ impl Sessions {
             let replaced = results.iter().filter_map(|result| result.replaced.clone());
             self.notices.notify_replaced(replaced);
         }
-        Ok(v1::ClaimResponse { results })
+        Ok(v1::ClaimResponse { results, ..Default::default() })
     }
 
     fn check_item(

@@ -11,13 +11,14 @@ use std::{pin::pin, sync::Arc, time::Duration};
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt as _, TryStreamExt as _, future::join_all, stream::FuturesUnordered};
 use parking_lot::Mutex;
+use prost::Message as _;
 use switchboard_api::{
     limits::ITEMS_PER_BATCH_MAX,
     locate::{
         BorrowedLocateRequest, LocateReply, LocatedDevice, LocatedSession, MalformedLocate,
         encode_on_stream,
     },
-    v1::{self, ItemStatus, Read, locate_response},
+    v1::{self, ItemFault, ItemStatus, Read, locate_response},
     validate::{self, ValidationError},
 };
 use switchboard_engine::{MetaState, SessionRecord};
@@ -36,6 +37,7 @@ use tonic::Status;
 use crate::{
     batch_items::{ShardItems, divide_by_shard},
     errors,
+    item_faults::fault,
 };
 
 /// Maximum number of requests in flight on one stream of look-ups.
@@ -71,8 +73,8 @@ impl Locator {
     pub(crate) async fn locate(&self, caller: &Caller, encoded: &[u8]) -> Result<Bytes, Status> {
         let request = BorrowedLocateRequest::decode(encoded).map_err(|it| undecodable(&it))?;
         valid(check_size(&request, encoded))?;
-        let reply = self.answer_client(caller, &request).await?;
-        Ok(request.encode_response(&reply).into())
+        let (reply, faults) = self.answer_client(caller, &request).await?;
+        Ok(append_faults(request.encode_response(&reply), faults).into())
     }
 
     /// Serves `SessionService.LocateStream`, until the client or the node ends the stream.
@@ -110,12 +112,16 @@ impl Locator {
     async fn answer_on_stream(&self, caller: &Caller, encoded: Bytes) -> Result<Bytes, Status> {
         let (id, request) = BorrowedLocateRequest::decode_on_stream(&encoded)
             .map_err(|error| errors::unreadable_request(undecodable(&error)))?;
-        if check_size(&request, &encoded).is_err() {
+        if let Err(error) = check_size(&request, &encoded) {
             // The stream carries requests of many callers, so only this request fails.
-            return Ok(encode_on_stream(id, &request.encode_refusal(ItemStatus::Invalid)));
+            let refusal = request.encode_refusal(ItemStatus::Invalid);
+            return Ok(encode_on_stream(id, &append_faults(refusal, vec![fault("", error)])));
         }
-        let reply = self.answer_client(caller, &request).await?;
-        Ok(request.encode_response_on_stream(id, &reply))
+        let (reply, faults) = self.answer_client(caller, &request).await?;
+        if faults.is_empty() {
+            return Ok(request.encode_response_on_stream(id, &reply));
+        }
+        Ok(encode_on_stream(id, &append_faults(request.encode_response(&reply), faults)))
     }
 
     /// A node that is out of service answers only reads that may be stale.
@@ -123,14 +129,15 @@ impl Locator {
         &self,
         caller: &Caller,
         request: &BorrowedLocateRequest<'_>,
-    ) -> Result<LocateReply, Status> {
+    ) -> Result<(LocateReply, Vec<ItemFault>), Status> {
         let users = &request.users;
         let _timer =
             self.load.begin_call("Locate", Some(caller), users, |user| RequestTarget::user(user));
         let answer = async {
-            let mut reply = self.find(users, request.read, Reach::AllCells, caller.patience).await;
+            let (mut reply, faults) =
+                self.find(users, request.read, Reach::AllCells, caller.patience).await;
             self.replicas.read_meta(|meta| add_gateway_names(&mut reply, meta));
-            Ok(reply)
+            Ok((reply, faults))
         };
         match request.read {
             Read::Local => answer.await,
@@ -145,7 +152,7 @@ impl Locator {
         reach: Reach,
     ) -> v1::LocateResponse {
         let names = Vec::from_iter(request.users.iter().map(|user| &user[..]));
-        let reply = self.find(&names, request.read(), reach, Patience::NONE).await;
+        let (reply, _) = self.find(&names, request.read(), reach, Patience::NONE).await;
         if request.packed {
             return reply.to_packed_response();
         }
@@ -161,7 +168,8 @@ impl Locator {
         patience: Patience,
     ) -> Vec<locate_response::Result> {
         let names = Vec::from_iter(users.iter().map(|user| &user[..]));
-        self.find(&names, read, Reach::AllCells, patience).await.to_results(users)
+        let (reply, _) = self.find(&names, read, Reach::AllCells, patience).await;
+        reply.to_results(users)
     }
 
     async fn find(
@@ -170,13 +178,17 @@ impl Locator {
         read: Read,
         reach: Reach,
         patience: Patience,
-    ) -> LocateReply {
+    ) -> (LocateReply, Vec<ItemFault>) {
         let mut reply = LocateReply::with_status(ItemStatus::Unavailable, users.len());
+        let mut faults = Vec::new();
         let mut unanswered = Vec::with_capacity(users.len());
         for (position, user) in users.iter().enumerate() {
             match validate::user(user) {
                 Ok(()) => unanswered.push(position),
-                Err(fault) => reply.set_status(position, fault.status()),
+                Err(error) => {
+                    reply.set_status(position, error.status());
+                    faults.push(ItemFault { index: position as u32, ..fault("", error) });
+                }
             }
         }
         if read == Read::Lease {
@@ -188,7 +200,7 @@ impl Locator {
             unanswered.retain(|position| reply.user(*position).status() != ItemStatus::Ok);
         }
         if unanswered.is_empty() {
-            return reply;
+            return (reply, faults);
         }
 
         let reach = match (read, reach) {
@@ -200,7 +212,7 @@ impl Locator {
         let holder = self.forwarder.holder();
         if reach == Reach::AllCells {
             holder.ask(&call, unanswered, patience).await;
-            return call.reply.into_inner();
+            return (call.reply.into_inner(), faults);
         }
         let was_splitting = self.replicas.active_split().is_some();
         holder.ask_once(&call, unanswered, reach, Duration::ZERO).await;
@@ -208,7 +220,7 @@ impl Locator {
         if reach == Reach::AnyReplica && (was_splitting || self.replicas.active_split().is_some()) {
             holder.ask(&call, call.list_unavailable(), patience).await;
         }
-        call.reply.into_inner()
+        (call.reply.into_inner(), faults)
     }
 
     /// Copies the devices of a shard's users from its map into `reply`.
@@ -356,6 +368,14 @@ fn add_gateway_names(reply: &mut LocateReply, meta: &MetaState) {
             reply.add_gateway(id, "");
         }
     }
+}
+
+/// Adds `faults` to an encoded `LocateResponse`. Protobuf merges messages that follow each other.
+fn append_faults(mut response: Vec<u8>, faults: Vec<ItemFault>) -> Vec<u8> {
+    if !faults.is_empty() {
+        response.extend(v1::LocateResponse { faults, ..Default::default() }.encode_to_vec());
+    }
+    response
 }
 
 fn check_size(request: &BorrowedLocateRequest<'_>, encoded: &[u8]) -> Result<(), ValidationError> {

@@ -78,7 +78,10 @@ impl Revocations {
             Ok(marker.mark(Command::Revoke(Revoke { device: decode_device(Some(device)) })))
         };
         let commands = request.devices.into_iter().map(command).collect();
-        Ok(v1::RevokeResponse { results: self.propose_revocations(commands).await? })
+        Ok(v1::RevokeResponse {
+            results: self.propose_revocations(commands).await?,
+            ..Default::default()
+        })
     }
 
     /// Proposes `Revoke` commands, and waits until their sessions have ended.
@@ -129,7 +132,7 @@ impl Revocations {
                 result.set_status(ItemStatus::Unavailable);
             }
         }
-        Ok(v1::EraseResponse { results })
+        Ok(v1::EraseResponse { results, ..Default::default() })
     }
 
     /// Leaves out the sessions of ended incarnations, which have no connection any more.

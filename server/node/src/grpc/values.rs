@@ -29,6 +29,14 @@ use crate::{
     },
 };
 
+/// All other fields of a write are checked before it is decoded.
+const MALFORMED_FIELDS: &str =
+    "`data` is not a list of fields: a hash or a set needs the encoding that value.proto describes";
+const UNFIT_FIELDS: &str = "`kind`, `operation` and `data` do not fit together: a change of fields \
+    needs a kind other than STRING and at least one field. INCREMENT_FIELD takes one field of a \
+    hash, a set takes no values, and a sorted set only scores. If they fit, the cell of the key \
+    needs `switchboard cluster upgrade`";
+
 pub(super) async fn get(
     values: &NodeValues,
     request: v1::GetValuesRequest,
@@ -106,7 +114,9 @@ pub(super) async fn apply(
     values: &NodeValues,
     request: v1::ApplyValuesRequest,
 ) -> Result<v1::WriteValuesResponse, Status> {
-    let batch = wire::decode_batch(request.writes).ok_or(ValueCallError::Invalid)?;
+    let batch = wire::decode_batch(request.writes).ok_or_else(|| {
+        errors::status(Code::InvalidArgument, reasons::INVALID, MALFORMED_FIELDS.to_owned(), None)
+    })?;
     let replies = vec![values.write_batch(batch).await];
     count_refused_writes(values, &replies);
     encode_replies(values, replies, &[])
@@ -162,6 +172,19 @@ fn encode_replies(
         replies.insert(*position, Err(ValueCallError::Invalid));
     }
     check_any_answered(&replies)?;
+    let mut faults = Vec::new();
+    for (index, reply) in replies.iter().enumerate() {
+        let (field, message) = match reply {
+            Err(ValueCallError::Invalid) if invalid.contains(&index) => ("data", MALFORMED_FIELDS),
+            Err(ValueCallError::Invalid) => ("kind", UNFIT_FIELDS),
+            _ => continue,
+        };
+        faults.push(v1::ItemFault {
+            index: index as u32,
+            field: field.into(),
+            message: message.into(),
+        });
+    }
     let results = replies.into_iter().map(|reply| match reply {
         Ok(mut reply) if reply.outcome == ValueOutcome::MemoryFull => {
             reply.number = values.memory_bytes_max().try_into().unwrap_or(i64::MAX);
@@ -172,7 +195,7 @@ fn encode_replies(
             write_values_response::Result { status: encode_status(&error), ..Default::default() }
         }
     });
-    Ok(v1::WriteValuesResponse { results: results.collect() })
+    Ok(v1::WriteValuesResponse { results: results.collect(), faults })
 }
 
 pub(super) async fn scan(

@@ -17,6 +17,7 @@ mod http_access;
 mod http_api;
 mod identity;
 mod in_process;
+mod item_faults;
 mod json_schema;
 mod late_attempts;
 mod limits;

@@ -45,7 +45,7 @@ impl MailboxService for StoreState {
 
     async fn enqueue(&self, request: Request<EnqueueRequest>) -> RpcResult<EnqueueResponse> {
         match self.enqueue(request.into_inner().items) {
-            Some(results) => Ok(Response::new(EnqueueResponse { results })),
+            Some(results) => Ok(Response::new(EnqueueResponse { results, ..Default::default() })),
             None => std::future::pending().await,
         }
     }
@@ -69,7 +69,7 @@ impl MailboxService for StoreState {
             let results = shared.enqueue(request.request?.items)?;
             Some(EnqueueStreamResponse {
                 id: request.id,
-                response: Some(EnqueueResponse { results }),
+                response: Some(EnqueueResponse { results, ..Default::default() }),
             })
         })))
     }
@@ -94,7 +94,7 @@ impl MailboxService for StoreState {
             stored.mailboxes.entry(user).or_default().retain(|m| m.seq > item.up_to_seq);
             results.push(ack_response::Result { status: 0, ack_floor: item.up_to_seq });
         }
-        Ok(Response::new(AckResponse { results }))
+        Ok(Response::new(AckResponse { results, ..Default::default() }))
     }
 
     async fn stat(&self, request: Request<StatRequest>) -> RpcResult<StatResponse> {
@@ -107,7 +107,7 @@ impl MailboxService for StoreState {
                 ..Default::default()
             }
         });
-        Ok(Response::new(StatResponse { results: results.collect() }))
+        Ok(Response::new(StatResponse { results: results.collect(), ..Default::default() }))
     }
 
     async fn purge(&self, _: Request<PurgeRequest>) -> RpcResult<PurgeResponse> {
@@ -144,7 +144,7 @@ impl SessionService for StoreState {
             let replaced = stored.sessions.insert(user, session);
             results.push(claim_response::Result { epoch, replaced, ..Default::default() });
         }
-        Ok(Response::new(ClaimResponse { results }))
+        Ok(Response::new(ClaimResponse { results, ..Default::default() }))
     }
 
     async fn release(&self, request: Request<ReleaseRequest>) -> RpcResult<ReleaseResponse> {
@@ -159,7 +159,7 @@ impl SessionService for StoreState {
             let status = if held { ItemStatus::Ok } else { ItemStatus::Fenced };
             results.push(release_response::Result { status: status.into() });
         }
-        Ok(Response::new(ReleaseResponse { results }))
+        Ok(Response::new(ReleaseResponse { results, ..Default::default() }))
     }
 
     async fn unregister(&self, _: Request<UnregisterRequest>) -> RpcResult<UnregisterResponse> {

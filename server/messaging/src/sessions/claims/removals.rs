@@ -33,7 +33,7 @@ impl Sessions {
         let commands = request.items.into_iter().map(build_release).collect();
         let statuses = self.propose_removals(commands, request.request_id, waited).await?;
         let results = statuses.into_iter().map(v1::ReleaseRequest::status_only_result).collect();
-        Ok(v1::ReleaseResponse { results })
+        Ok(v1::ReleaseResponse { results, ..Default::default() })
     }
 
     /// Answers `SessionService.Unregister`.
@@ -45,7 +45,7 @@ impl Sessions {
         let commands = request.items.into_iter().map(build_unregister).collect();
         let statuses = self.propose_removals(commands, request.request_id, waited).await?;
         let results = statuses.into_iter().map(v1::UnregisterRequest::status_only_result).collect();
-        Ok(v1::UnregisterResponse { results })
+        Ok(v1::UnregisterResponse { results, ..Default::default() })
     }
 
     /// Answers `ClaimService.Cancel`.
@@ -69,7 +69,7 @@ impl Sessions {
         };
         let result = |reply| v1::CancelClaimRequest::status_only_result(status_of_removal(&reply));
         let results = propose_items(&self.replicas, items, command, result).await?;
-        Ok(v1::CancelClaimResponse { results })
+        Ok(v1::CancelClaimResponse { results, ..Default::default() })
     }
 
     pub(crate) fn check_cancelling_possible(&self) -> Result<(), Status> {
@@ -153,7 +153,7 @@ impl Sessions {
         let results = propose_items(&self.replicas, request.items, command, |reply| {
             v1::ForgetPushTokenRequest::status_only_result(status_of(&reply))
         });
-        Ok(v1::ForgetPushTokenResponse { results: results.await? })
+        Ok(v1::ForgetPushTokenResponse { results: results.await?, ..Default::default() })
     }
 }
 
