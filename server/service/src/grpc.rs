@@ -17,7 +17,7 @@ mod outage;
 mod rpc;
 mod silence;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use switchboard_transport::{Credentials, PipeConnector};
@@ -138,6 +138,12 @@ impl GrpcServer {
     #[must_use]
     pub fn pipe_connector(&self) -> PipeConnector {
         self.pipe_connector.clone()
+    }
+
+    /// The services of this server's rpcs, and the standard ones.
+    #[must_use]
+    pub fn service_names(&self) -> BTreeSet<&'static str> {
+        self.dispatcher.service_names()
     }
 
     /// Adds a service whose rpcs are in [`STANDARD_PERMISSIONS`].

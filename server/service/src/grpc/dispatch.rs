@@ -1,6 +1,12 @@
 //! Finds the rpc of each call, checks the caller's role, and runs the handler.
 
-use std::{collections::HashMap, convert::Infallible, future::ready, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeSet, HashMap},
+    convert::Infallible,
+    future::ready,
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures::{
@@ -92,6 +98,12 @@ impl Dispatcher {
     pub(super) fn new(rpcs: Vec<Rpc>) -> Self {
         let rpcs = rpcs.into_iter().map(|rpc| (rpc.permission.path, Arc::new(rpc))).collect();
         Self { rpcs: Arc::new(rpcs), standard_services: Arc::default() }
+    }
+
+    /// The services of all rpcs, including the standard ones.
+    pub(super) fn service_names(&self) -> BTreeSet<&'static str> {
+        let standard = STANDARD_PERMISSIONS.iter().map(|permission| permission.path);
+        self.rpcs.keys().copied().chain(standard).map(|path| split_path(path).0).collect()
     }
 
     pub(super) fn add_service<S: StandardService>(&mut self, service: S) {

@@ -29,7 +29,7 @@ const SERVICES: [&str; 7] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reflection_lists_the_services_in_both_versions() {
+async fn reflection_describes_the_services_of_this_port_and_the_details_of_errors() {
     use pb::v1::{
         server_reflection_request::MessageRequest, server_reflection_response::MessageResponse,
     };
@@ -47,6 +47,20 @@ async fn reflection_lists_the_services_in_both_versions() {
     let names: Vec<_> = list.service.into_iter().map(|service| service.name).collect();
     for service in &SERVICES[..6] {
         assert!(names.iter().any(|name| name == service), "{service} of {names:?}");
+    }
+    assert!(!names.iter().any(|name| name == SERVICES[6]), "{names:?}");
+
+    // Tools give up if a listed service, or a file that another one imports, is unknown.
+    let details = ["google.rpc.ErrorInfo", "google.rpc.RetryInfo"].map(str::to_owned);
+    let symbols = names.into_iter().chain(details).map(MessageRequest::FileContainingSymbol);
+    let import = MessageRequest::FileByFilename("google/protobuf/duration.proto".to_owned());
+    for question in symbols.chain([import]) {
+        let message_request = Some(question.clone());
+        let request = pb::v1::ServerReflectionRequest { host: String::new(), message_request };
+        let stream = futures::stream::iter([request]);
+        let mut answers = client.server_reflection_info(stream).await.unwrap().into_inner();
+        let answer = answers.message().await.ok().flatten().and_then(|it| it.message_response);
+        assert!(matches!(answer, Some(MessageResponse::FileDescriptorResponse(_))), "{question:?}");
     }
 
     use pb::v1alpha::server_reflection_request::MessageRequest as AlphaRequest;
