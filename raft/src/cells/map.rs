@@ -28,7 +28,12 @@ impl ReplicatedMap {
     /// This node's copy of the map. Fails if the cluster is not a cell.
     pub(crate) fn get(&self) -> Result<CellMap, CellError> {
         let map = self.meta.shard().meta(|meta| meta.cells().cloned());
-        map.ok_or_else(|| CellError::Refused("this cluster is not a cell".to_owned()))
+        map.ok_or_else(|| {
+            CellError::Refused(
+                "this cluster is not a cell: `switchboard cell init` makes it the first one"
+                    .to_owned(),
+            )
+        })
     }
 
     /// Whether `map` describes the same set of cells as this node's map.

@@ -8,7 +8,9 @@ pub use switchboard_node::errors::{
     shutting_down, split_under_way, status, unknown_shard,
 };
 use switchboard_raft::{BootstrapError, ClusterBootstrapError, TransferError, WaitError};
+use switchboard_service::port_probe::PortMismatch;
 use tonic::{Code, Status};
+use tonic_types::StatusExt as _;
 
 use crate::limits::RETRY_AFTER;
 
@@ -58,17 +60,40 @@ pub(crate) fn member_unreachable(node: u64, address: &str) -> Status {
     status(Code::Unavailable, reasons::NODE_UNREACHABLE, message, None)
 }
 
-/// The node at `address` has an unexpected id or a different protocol version.
+/// True if a node has refused a call with a reason. Any other failure may come from a wrong port.
+pub(crate) fn is_answer_of_node(failure: &Status) -> bool {
+    failure.get_details_error_info().is_some_and(|info| info.reason != reasons::NODE_UNREACHABLE)
+}
+
+pub(crate) fn wrong_port(node: u64, address: &str, mismatch: PortMismatch) -> Status {
+    let message = format!("cannot reach node {node}: {}", mismatch.explain_for_server(address));
+    match mismatch {
+        PortMismatch::Protocol(_) => {
+            status(Code::FailedPrecondition, reasons::OTHER_NODE, message, None)
+        }
+        // A node loads a renewed certificate while it runs.
+        _ => status(Code::Unavailable, reasons::NODE_UNREACHABLE, message, None),
+    }
+}
+
 pub(crate) fn unexpected_node(node: u64, address: &str, found: u64) -> Status {
     let message = format!(
-        "expected node {node} at {address}, found node {found}, or a node of an incompatible \
-         version"
+        "expected node {node} at {address}, found node {found}: correct the id or the address. A \
+         new node takes its id from --node-id, and has the id 1 without it"
     );
     status(Code::FailedPrecondition, reasons::OTHER_NODE, message, None)
 }
 
+pub(crate) fn incompatible_node(node: u64, address: &str) -> Status {
+    let message = format!("node {node} at {address} runs an incompatible release");
+    status(Code::FailedPrecondition, reasons::OTHER_NODE, message, None)
+}
+
 pub(crate) fn already_in_cluster(node: u64) -> Status {
-    let message = format!("node {node} already belongs to a cluster");
+    let message = format!(
+        "node {node} already belongs to a cluster, and clusters cannot be merged. To grow its \
+         cluster, start a new node without `single`, and run `switchboard node add`"
+    );
     status(Code::FailedPrecondition, reasons::ALREADY_IN_CLUSTER, message, None)
 }
 
@@ -118,7 +143,10 @@ pub(crate) fn addresses_not_recorded(cause: &Status, unreachable: &[u64]) -> Sta
 
 /// The member list for a new cluster has a duplicate or does not include this node.
 pub(crate) fn invalid_members(node: u64) -> Status {
-    let message = format!("the members must include this node, {node}, and name each node once");
+    let message = format!(
+        "the members must include node {node}, which has got this call, and name each node once: \
+         correct --peers or --store"
+    );
     status(Code::InvalidArgument, reasons::PEERS, message, None)
 }
 

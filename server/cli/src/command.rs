@@ -19,13 +19,13 @@ pub(crate) mod log;
 pub(crate) mod mailbox;
 mod moves;
 pub(crate) mod node;
-mod port_probe;
 pub(crate) mod push;
 mod server;
 pub(crate) mod session;
 pub(crate) mod settings;
 pub(crate) mod shard;
 pub(crate) mod store;
+mod store_addresses;
 pub(crate) mod store_client;
 mod store_figures;
 mod store_snapshot;
@@ -38,7 +38,7 @@ mod web_chat;
 use std::num::NonZero;
 use std::time::Duration;
 
-use switchboard_output::{CommandError, ErrorContext};
+use switchboard_output::{CommandError, ErrorContext, wait_for};
 use switchboard_process::event_loops::EventLoops;
 
 /// Longest wait for blocked threads at the end of a command. They cannot be cancelled.
@@ -51,6 +51,13 @@ pub(crate) fn block_on(
     command: impl Future<Output = Result<(), CommandError>>,
 ) -> Result<(), CommandError> {
     runtime()?.block_on(command)
+}
+
+/// Like [`block_on`], for a command that calls the store.
+pub(crate) fn block_on_store_calls(
+    command: impl Future<Output = Result<(), CommandError>>,
+) -> Result<(), CommandError> {
+    block_on(wait_for("an answer of the store", command))
 }
 
 /// Runs a command to its end. Threads that are still blocked afterwards, such as in a DNS look-up,

@@ -13,12 +13,15 @@ mod limits;
 #[cfg(test)]
 mod reference;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use switchboard_output::{CommandError, OutputFormat};
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
+use switchboard_output::{CommandError, OutputFormat, wait_for, wait_with_progress};
+use switchboard_process::config::check_tilde;
 
-use crate::command::{block_on, block_on_with_shutdown_timeout};
+use crate::command::store_client::check_one_store;
+use crate::command::{block_on, block_on_store_calls, block_on_with_shutdown_timeout};
 
 /// The memory of the machine or container of this process. `None` if the system does not tell it.
 #[must_use]
@@ -40,7 +43,7 @@ pub fn run(build: BuildInfo) -> ExitCode {
     switchboard_process::tls::install_provider();
     let mut command = Cli::command().version(build.version);
     let mut matches = command.get_matches_mut();
-    if let Err(error) = command::store_client::check_one_store(&matches) {
+    if let Err(error) = check_paths(&matches).and_then(|()| check_one_store(&matches)) {
         return error.report();
     }
     let cli = Cli::from_arg_matches_mut(&mut matches)
@@ -52,6 +55,19 @@ pub fn run(build: BuildInfo) -> ExitCode {
     switchboard_process::traces::flush();
     switchboard_process::telemetry::flush();
     exit_code
+}
+
+/// Checks each path among the arguments and their variables.
+fn check_paths(matches: &ArgMatches) -> Result<(), CommandError> {
+    for id in matches.ids() {
+        let Ok(Some(paths)) = matches.try_get_many::<PathBuf>(id.as_str()) else { continue };
+        for path in paths {
+            let refuse =
+                |fault| CommandError::usage(format!("the path {} {fault}", path.display()));
+            check_tilde(path).map_err(refuse)?;
+        }
+    }
+    matches.subcommand().map_or(Ok(()), |(_, inner)| check_paths(inner))
 }
 
 const ABOUT: &str = "Switchboard is a session store: keys and values that expire, embedded in a \
@@ -144,25 +160,30 @@ impl Cli {
             TopLevelCommand::Chat(chat) => chat.run(),
             TopLevelCommand::Directory(directory) => directory.run(),
             TopLevelCommand::Device(device) => block_on(device.run(output)),
-            TopLevelCommand::Cluster(cluster) => block_on(cluster.run(output)),
-            TopLevelCommand::Status(status) => block_on(status.run(output)),
-            TopLevelCommand::Node(node) => block_on(node.run(output)),
-            TopLevelCommand::Cell(cell) => block_on(cell.run(output)),
-            TopLevelCommand::Shard(shard) => block_on(shard.run(output)),
-            TopLevelCommand::Session(session) => block_on(session.run(output)),
-            TopLevelCommand::Mailbox(mailbox) => block_on(mailbox.run(output)),
-            TopLevelCommand::User(user) => block_on(user.run(output)),
-            TopLevelCommand::Value(value) => block_on(value.run(output)),
-            TopLevelCommand::GatewayCtl(gateway_ctl) => block_on(gateway_ctl.run(output)),
+            TopLevelCommand::Cluster(cluster) => block_on_store_calls(cluster.run(output)),
+            TopLevelCommand::Status(status) => block_on_store_calls(status.run(output)),
+            TopLevelCommand::Node(node) => block_on_store_calls(node.run(output)),
+            TopLevelCommand::Cell(cell) => block_on_store_calls(cell.run(output)),
+            TopLevelCommand::Shard(shard) => block_on_store_calls(shard.run(output)),
+            TopLevelCommand::Session(session) => block_on_store_calls(session.run(output)),
+            TopLevelCommand::Mailbox(mailbox) => block_on_store_calls(mailbox.run(output)),
+            TopLevelCommand::User(user) => block_on_store_calls(user.run(output)),
+            TopLevelCommand::Value(value) => block_on_store_calls(value.run(output)),
+            TopLevelCommand::GatewayCtl(gateway_ctl) => {
+                block_on_store_calls(gateway_ctl.run(output))
+            }
             // The terminal may be closed while a thread is blocked in a read from it.
             TopLevelCommand::Top(top) => block_on_with_shutdown_timeout(top.run(output)),
             TopLevelCommand::Backup(backup) => backup.run(output),
             TopLevelCommand::Log(log) => log.run(output),
-            TopLevelCommand::Bench(bench) => block_on(bench.run(output, build.is_optimized)),
+            TopLevelCommand::Bench(bench) => {
+                let run = bench.run(output, build.is_optimized);
+                block_on(wait_with_progress("the benchmark to end", run))
+            }
             TopLevelCommand::Cert(cert) => cert.run(output),
-            TopLevelCommand::Key(key) => block_on(key.run(output)),
+            TopLevelCommand::Key(key) => block_on_store_calls(key.run(output)),
             TopLevelCommand::Token(token) => token.run(output),
-            TopLevelCommand::Push(push) => block_on(push.run(output)),
+            TopLevelCommand::Push(push) => block_on(wait_for("the push service", push.run(output))),
             TopLevelCommand::Completions(completions) => completions.run(Cli::command()),
         }
     }

@@ -15,7 +15,7 @@ use switchboard_api::{
     limits::{BUDGET_REFILL_NS, BUDGETS},
 };
 use switchboard_process::{
-    config::{Config, Faults, string_list, string_or_list},
+    config::{Config, Faults, check_tilde, string_list, string_or_list},
     settings,
     shared_settings::{SharedSettings, loopback},
     telemetry::LogConfig,
@@ -258,6 +258,9 @@ impl GatewayConfig {
     }
 
     fn validate_auth(&self, faults: &mut Faults) {
+        for fault in self.auth_keys.iter().filter_map(|source| check_tilde(source.as_ref()).err()) {
+            faults.add("auth_keys", &fault);
+        }
         let urls = self.auth_keys.iter().filter(|source| source.contains("://"));
         let urls = urls.map(|url| ("auth_keys", url));
         for (key, url) in urls.chain(self.auth_url.iter().map(|url| ("auth_url", url))) {

@@ -9,6 +9,7 @@ use switchboard_api::limits::FIELDS_BYTES_MAX;
 use switchboard_output::CommandError;
 use switchboard_process::{
     http_client::tls_config,
+    port_probe::PortProtocol,
     redis_protocol::{RedisReply, RedisTransport, read_reply, write_command},
 };
 use tokio::{
@@ -31,6 +32,8 @@ pub struct RedisConnection {
     stream: BufReader<Box<dyn RedisTransport>>,
     /// The option that has named the server, for error messages.
     flag: &'static str,
+    /// The host and the port, unless the connection has TLS.
+    plain_address: Option<String>,
     /// The commands that the next `receive` sends first.
     unsent: Vec<u8>,
 }
@@ -49,7 +52,9 @@ impl RedisConnection {
             CommandError::new(format!("cannot connect to Redis at {host}, port {port}: {error}"))
                 .with_help(help)
         })?;
-        let mut connection = Self { stream: BufReader::new(stream), flag, unsent: Vec::new() };
+        let plain_address = if address.has_tls { None } else { Some(address.to_host_port()) };
+        let stream = BufReader::new(stream);
+        let mut connection = Self { stream, flag, plain_address, unsent: Vec::new() };
         connection.log_in(address).await?;
         Ok(connection)
     }
@@ -84,10 +89,21 @@ impl RedisConnection {
     /// Returns the reply to the oldest command that has none yet.
     pub async fn receive(&mut self) -> Result<RedisReply, CommandError> {
         let flag = self.flag;
-        within_timeout(self.send_and_read()).await.map_err(|error| {
-            CommandError::new(format!("cannot read from Redis: {error}"))
-                .with_help(format!("try again; a server with TLS needs rediss:// in {flag}"))
-        })
+        let error = match within_timeout(self.send_and_read()).await {
+            Ok(reply) => return Ok(reply),
+            Err(error) => error,
+        };
+        let protocol = match &self.plain_address {
+            Some(address) => Box::pin(PortProtocol::detect(address)).await,
+            None => None,
+        };
+        let help = match protocol {
+            None | Some(PortProtocol::Redis | PortProtocol::Tls) => {
+                format!("try again; a server with TLS needs rediss:// in {flag}")
+            }
+            Some(protocol) => format!("correct the port in {flag}: this one speaks {protocol}"),
+        };
+        Err(CommandError::new(format!("cannot read from Redis: {error}")).with_help(help))
     }
 
     async fn send_and_read(&mut self) -> io::Result<RedisReply> {
@@ -135,6 +151,11 @@ pub struct RedisAddress {
 }
 
 impl RedisAddress {
+    fn to_host_port(&self) -> String {
+        let Self { host, port, .. } = self;
+        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    }
+
     /// `fallback_password` is used if the URL has no password.
     pub fn parse(
         flag: &'static str,

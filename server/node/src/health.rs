@@ -270,8 +270,8 @@ pub fn describe_alarm(finding: &HealthFinding) -> Option<(&'static str, String)>
         }
         Sickness::Damaged { .. } => (
             alarm::DAMAGED,
-            "it is rebuilt if other replicas are whole; otherwise restore a backup, or delete what \
-             cannot be read",
+            "it is rebuilt if other replicas are whole; otherwise write again or delete what cannot \
+             be read. A restore would also undo every write since its backup",
         ),
         Sickness::Diverged { .. } => {
             (alarm::DIVERGED, "it is rebuilt as soon as the others can commit")

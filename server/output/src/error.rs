@@ -51,6 +51,11 @@ impl CommandError {
         self
     }
 
+    /// Replaces the message, and keeps the hint and the exit code.
+    pub fn with_message(self, message: impl Display) -> CommandError {
+        CommandError { message: message.to_string(), ..self }
+    }
+
     /// What went wrong.
     pub fn message(&self) -> &str {
         &self.message

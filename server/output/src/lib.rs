@@ -4,6 +4,7 @@
 
 mod error;
 pub mod format;
+mod waits;
 
 use std::fmt::Display;
 use std::io::Write;
@@ -16,6 +17,7 @@ use serde::Serialize;
 use switchboard_process::telemetry;
 
 pub use self::error::{CommandError, ErrorContext};
+pub use self::waits::{wait_and_explain, wait_for, wait_with_progress};
 
 /// The format of results.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

@@ -4,7 +4,7 @@
 //! Later sources override earlier ones: defaults, file, environment, flags. In the environment, two
 //! underscores separate a section from its key: `SWITCHBOARD_LIMITS__TTL_MS` is `ttl_ms` in
 //! `[limits]`. Durations and sizes are integers, with the unit in the key (`lease_ms`,
-//! `body_bytes_max`). A duration may also be a text with its own unit, such as `1h`.
+//! `body_bytes_max`). Each may also be a text with its own unit, such as `1h` or `2GB`.
 //!
 //! Unknown keys and invalid values are errors. All of them are reported at once, each with its
 //! source. The valid keys are those of the serialized default configuration. Unknown environment
@@ -15,6 +15,7 @@ mod declaration;
 mod durations;
 mod environment;
 mod faults;
+mod forms;
 mod schema;
 
 use std::{
@@ -38,9 +39,10 @@ pub use declaration::{Field, Flag, SettingType, Settings, ValueKind, string_list
 pub use durations::TimeUnit;
 pub use environment::variable_name;
 pub use faults::{ConfigFault, Faults};
+pub use forms::{check_tilde, is_size_key, parse_listen_address, parse_size};
 
 /// The configuration of a process. Its default is valid, except for keys without a useful default.
-pub trait Config: Serialize + DeserializeOwned + Default {
+pub trait Config: Settings + Serialize + DeserializeOwned + Default {
     /// Adds each invalid value to `faults`.
     fn validate(&self, faults: &mut Faults);
 }
@@ -154,6 +156,7 @@ impl ConfigSources {
         }
         for layer in &mut layers {
             durations::resolve_durations(&mut layer.values);
+            forms::resolve_forms(&mut layer.values, "", T::FIELDS);
         }
         let are_values_usable = check_values::<T>(&layers, &mut faults);
         if are_values_usable {
@@ -261,7 +264,11 @@ fn check_values<T: Config>(layers: &[ConfigLayer], faults: &mut Faults) -> bool 
             (Some(fault), _) => format!("{source} {fault}"),
             (None, Err(error)) => {
                 let reason = durations::explain_wrong_duration(&key, value);
+                let reason = reason.or_else(|| forms::explain_wrong_form(&key, value, T::FIELDS));
                 format!("{source}: {}", reason.unwrap_or_else(|| error.kind.to_string()))
+            }
+            (None, Ok(_)) if let Some(fault) = forms::find_path_fault(&key, value, T::FIELDS) => {
+                format!("{source} {fault}")
             }
             (None, Ok(_)) => continue,
         };

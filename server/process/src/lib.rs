@@ -44,7 +44,7 @@ pub use announce::{announce, notify_service_manager, ready};
 pub use file_changes::FileChanges;
 pub use signals::shut_down_on_signals;
 pub use switchboard_service::{
-    BindError, Readiness, Shutdown, bind, budget, connections, event_loops, rpcs, tasks,
+    BindError, Readiness, Shutdown, bind, budget, connections, event_loops, port_probe, rpcs, tasks,
 };
 
 /// Decodes base64 in either alphabet, with or without padding and line breaks.

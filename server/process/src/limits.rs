@@ -67,3 +67,6 @@ pub const EXPORT_RETRY_MAX: Duration = Duration::from_secs(30);
 pub const EXPORT_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a process that exits waits until its last spans are exported.
 pub const EXPORT_FLUSH_MAX: Duration = Duration::from_secs(1);
+
+/// A command or a server that has waited for this long says what it waits for.
+pub const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(2);

@@ -5,6 +5,7 @@
 //! - [`budget`] bounds the memory that clients can take.
 //! - [`connections`] limits the connections of every port.
 //! - [`event_loops`] keeps the work of a request on one thread. [`tasks`] starts background tasks.
+//! - [`port_probe`] finds out what listens at a wrong address.
 //! - [`Readiness`] says whether a server can serve, and [`Shutdown`] ends it gracefully.
 //! - [`traces`] follows single messages through all processes.
 
@@ -19,6 +20,7 @@ pub mod event_loops;
 pub mod grpc;
 pub mod limits;
 pub mod log_lines;
+pub mod port_probe;
 mod process_certificate;
 mod readiness;
 mod shutdown;

@@ -9,7 +9,7 @@ use switchboard_engine::{AccessPolicy, Formats, Rules};
 use switchboard_http::decode_hex;
 use switchboard_node::Scope;
 use switchboard_process::{
-    config::{Config, Faults, SettingType, ValueKind},
+    config::{Config, Faults, SettingType, ValueKind, is_host_port},
     settings,
     shared_settings::{SharedSettings, loopback},
     telemetry::LogConfig,
@@ -250,9 +250,8 @@ pub fn parse_peer(text: &str) -> Result<v1::NodeInfo, String> {
     if address.contains('=') {
         return Err("must have commas between its nodes".to_owned());
     }
-    let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
     let node_id: u64 = id.parse().map_err(|_| invalid())?;
-    if node_id == 0 || host.is_empty() || port.parse::<u16>().is_err() {
+    if node_id == 0 || !is_host_port(address) {
         return Err(invalid());
     }
     Ok(v1::NodeInfo { node_id, address: address.to_owned() })
@@ -298,7 +297,7 @@ impl StoreConfig {
         let addresses = BTreeSet::from_iter(founders.iter().map(|peer| &peer.address));
         let are_distinct = ids.len().min(addresses.len()) == founders.len();
         faults.check(are_distinct, "peers", "has an id or an address twice");
-        let missing = format!("lacks this node, {}", self.node_id);
+        let missing = format!("lacks this node, {}: add it, or correct --node-id", self.node_id);
         faults.check(ids.contains(&self.node_id), "peers", &missing);
         faults.check(self.peers.len() > 1, "peers", "has only one node: set `single` instead");
         faults.check(!self.single, "peers", "and `single` exclude each other: remove one");
@@ -354,7 +353,8 @@ mod tests {
     #[test]
     fn peers_are_ids_with_addresses() {
         assert_eq!(parse_peer("3=[::1]:7400").unwrap().address, "[::1]:7400");
-        for wrong in ["", "2", "=a:1", "0=a:1", "x=a:1", "2=a", "2=:1", "2=a:70000"] {
+        for wrong in ["", "2", "=a:1", "0=a:1", "x=a:1", "2=a", "2=:1", "2=a:70000", "2=http://a:1"]
+        {
             assert!(parse_peer(wrong).is_err(), "{wrong}");
         }
     }

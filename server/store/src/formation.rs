@@ -14,6 +14,7 @@ use switchboard_admin::{
 };
 use switchboard_api::v1;
 use switchboard_engine::FORMAT_OLDEST;
+use switchboard_process::limits::WAIT_NOTICE_DELAY;
 use tokio::time::sleep;
 
 use crate::{
@@ -48,11 +49,11 @@ impl ClusterFounder {
         if has_founded_alone && let Err(error) = FOUNDING_FILE.create(self.admin.replicas.raft()) {
             return tracing::error!(%error, "`first_api_keys` were not added");
         }
-        let mut warned_at = Instant::now();
+        let mut next_warning = Instant::now() + WAIT_NOTICE_DELAY;
         while let Err(reason) = self.take_step().await {
-            if warned_at.elapsed() >= FOUNDING_WARNING_INTERVAL {
+            if Instant::now() >= next_warning {
                 tracing::warn!("the cluster is not formed yet: {reason}");
-                warned_at = Instant::now();
+                next_warning = Instant::now() + FOUNDING_WARNING_INTERVAL;
             }
             sleep(FOUNDING_SURVEY_INTERVAL).await;
         }
@@ -95,8 +96,9 @@ impl ClusterFounder {
                     .to_owned()
             }
             Err(PeerConflict::LostDisk) => format!(
-                "the peers know node {node_id} with another disk. If that disk is lost, run \
-                 `switchboard node add {node_id} {address} --lost-disk`"
+                "the peers know node {node_id} with another disk. If that disk is only not \
+                 mounted, start the node on it. If it is permanently lost, run `switchboard node \
+                 add {node_id} {address} --lost-disk`"
             ),
             Err(PeerConflict::NotMember) => format!(
                 "the peers have a cluster without this node: run `switchboard node add {node_id} \

@@ -20,7 +20,7 @@ use switchboard_process::{
     http,
     tls::{Credentials, Identity},
 };
-use switchboard_raft::{NodeOpenError, NodeOptions};
+use switchboard_raft::NodeOptions;
 use switchboard_redis::{RespListener, RespPasswords, StepOrder};
 use switchboard_transport::InProcessNetwork;
 use tokio::net::TcpListener;
@@ -107,7 +107,7 @@ async fn launch(
     let mut server = start_node(options, grpc_listener).await?;
     if let Err(error) = check_node_id(&server) {
         server.shutdown().await;
-        return Err(error.into());
+        return Err(error);
     }
     if let Some(identity) = identity {
         let dates = Box::new(move || identity.dates("tls_resp_cert"));
@@ -129,18 +129,14 @@ async fn launch(
 }
 
 /// Refuses the directory of another member. The peers would take the node's own disk for lost.
-fn check_node_id(server: &StoreServer) -> Result<(), NodeOpenError> {
+fn check_node_id(server: &StoreServer) -> Result<(), StoreStartError> {
     let own = server.admin().identity();
     let mut owners = own.members.iter().filter(|member| member.disk_id == own.disk_id);
     match owners.find(|owner| owner.node_id != own.node_id) {
         None => Ok(()),
-        Some(owner) => Err(NodeOpenError::Options {
-            option: "node_id",
-            reason: format!(
-                "the data directory is that of node {}, not of node {}: give each node its own",
-                owner.node_id, own.node_id
-            ),
-        }),
+        Some(owner) => {
+            Err(StoreStartError::OtherNode { node_id: own.node_id, owner: owner.node_id })
+        }
     }
 }
 

@@ -3,43 +3,65 @@
 use std::fmt::Display;
 use std::path::Path;
 
+use switchboard_device::GatewayAddress;
 use switchboard_messenger::{ConversationError, DatabaseError, MessengerError};
 use switchboard_output::CommandError;
 
+use crate::wrong_port::find_wrong_port;
+
 /// A [`CommandError`] into which `?` also converts the errors of the messenger.
 #[derive(Debug)]
-pub(crate) struct DeviceError(CommandError);
+pub(crate) struct DeviceError {
+    error: CommandError,
+    /// True if no gateway has answered, so that an address may be wrong.
+    is_unanswered: bool,
+}
 
 impl DeviceError {
     /// Creates an error for a failed command (exit code 1).
     pub(crate) fn new(message: impl Display) -> DeviceError {
-        DeviceError(CommandError::new(message))
+        CommandError::new(message).into()
     }
 
     /// Creates an error for invalid arguments (exit code 2).
     pub(crate) fn usage(message: impl Display) -> DeviceError {
-        DeviceError(CommandError::usage(message))
+        CommandError::usage(message).into()
+    }
+
+    /// Creates the error for a connection on which no gateway has answered.
+    pub(crate) fn unanswered(reason: &str) -> DeviceError {
+        DeviceError { error: CommandError::new(reason), is_unanswered: true }
+    }
+
+    /// Replaces the message of an unanswered connection if one of `gateways` is a wrong port.
+    pub(crate) async fn explain_addresses(self, gateways: &[GatewayAddress]) -> CommandError {
+        if self.is_unanswered
+            && let Some(message) = find_wrong_port(gateways).await
+        {
+            return self.error.with_message(message);
+        }
+        self.error
     }
 
     /// Adds a hint that tells the user what to do.
     pub(crate) fn with_help(self, help: impl Into<String>) -> DeviceError {
-        DeviceError(self.0.with_help(help))
+        DeviceError { error: self.error.with_help(help), ..self }
     }
 
     pub(crate) fn message(&self) -> &str {
-        self.0.message()
+        self.error.message()
     }
 }
 
 impl From<CommandError> for DeviceError {
     fn from(error: CommandError) -> DeviceError {
-        DeviceError(error)
+        DeviceError { error, is_unanswered: false }
     }
 }
 
 impl From<DeviceError> for CommandError {
     fn from(error: DeviceError) -> CommandError {
-        error.0
+        error.error
     }
 }
 
@@ -77,8 +99,9 @@ fn with_advice(result: DeviceError, error: &MessengerError) -> DeviceError {
             "restore the file `key` that belongs to this database"
         }
         MessengerError::Database(DatabaseError::Damaged { .. }) => {
-            "start with an empty directory: another device of the user can link it, and `reset` \
-             starts without one"
+            "keep this directory, and give --data a new one. Another device of the user can link \
+             it, or `restore --recovery-key KEY` brings the account back. Use `reset` only without \
+             both: it gives up the conversations"
         }
         MessengerError::Database(DatabaseError::ReadOnly { .. }) => {
             "make the directory and its files writable"

@@ -12,6 +12,7 @@ mod error;
 mod plain_conversation;
 mod recv;
 mod send;
+mod wrong_port;
 
 use std::path::PathBuf;
 
@@ -20,7 +21,7 @@ use futures::future::LocalBoxFuture;
 use switchboard_api::device::v1::error::Code;
 use switchboard_device::{Device, DeviceOptions, Event, GatewayAddress, Trust};
 use switchboard_output::format::{DeviceName, parse_user};
-use switchboard_output::{CommandError, OutputFormat};
+use switchboard_output::{CommandError, OutputFormat, wait_for};
 use switchboard_process::config::TimeUnit;
 use switchboard_transport::read_text_file;
 use tokio::sync::mpsc;
@@ -31,6 +32,7 @@ use self::encrypted::{
 };
 use self::error::DeviceError;
 use self::plain_conversation::PlainConversation;
+pub use self::wrong_port::find_wrong_port;
 
 /// Connect as a device to send, receive or chat
 #[derive(Debug, Args)]
@@ -118,7 +120,21 @@ enum DeviceSubcommand {
 impl DeviceCommand {
     /// Runs the command.
     pub fn run(self, output: OutputFormat) -> LocalBoxFuture<'static, Result<(), CommandError>> {
-        Box::pin(async move { self.run_subcommand(output).await.map_err(CommandError::from) })
+        Box::pin(async move {
+            let gateways = self.gateway.clone();
+            let result = match &self.command {
+                // A chat shows its state on its own screen.
+                DeviceSubcommand::Chat(_) => self.run_subcommand(output).await,
+                DeviceSubcommand::Recv(recv) if recv.follow => {
+                    wait_for("new messages", self.run_subcommand(output)).await
+                }
+                _ => wait_for(describe_gateways(&gateways), self.run_subcommand(output)).await,
+            };
+            match result {
+                Ok(()) => Ok(()),
+                Err(error) => Err(error.explain_addresses(&gateways).await),
+            }
+        })
     }
 
     async fn run_subcommand(self, output: OutputFormat) -> Result<(), DeviceError> {
@@ -208,9 +224,10 @@ impl DeviceLogin {
 /// Starts a device and waits for its first connection. Fails at the first error, so that an
 /// interactive user sees it. The device library alone would keep trying.
 async fn connect(login: DeviceLogin) -> Result<(Device, mpsc::Receiver<Event>), DeviceError> {
+    let awaited = describe_gateways(&login.options.gateways);
     let (device, mut events) = login.start();
     loop {
-        match events.recv().await {
+        match wait_for(&awaited, events.recv()).await {
             Some(Event::Online { .. }) => return Ok((device, events)),
             Some(Event::Offline { reason, code, .. }) => {
                 return Err(connection_error(&reason, code));
@@ -221,6 +238,11 @@ async fn connect(login: DeviceLogin) -> Result<(Device, mpsc::Receiver<Event>), 
     }
 }
 
+fn describe_gateways(gateways: &[GatewayAddress]) -> String {
+    let addresses = Vec::from_iter(gateways.iter().map(ToString::to_string));
+    format!("an answer of the gateway at {}", addresses.join(" or "))
+}
+
 fn device_stopped_error() -> DeviceError {
     DeviceError::new("the device stopped unexpectedly")
 }
@@ -228,7 +250,8 @@ fn device_stopped_error() -> DeviceError {
 /// Builds the error for a failed connection. `code` is the error code in the gateway's answer, or
 /// `None` if the gateway did not answer.
 fn connection_error(reason: &str, code: Option<Code>) -> DeviceError {
-    let error = DeviceError::new(reason);
+    let error =
+        if code.is_some() { DeviceError::new(reason) } else { DeviceError::unanswered(reason) };
     match code {
         Some(Code::Unauthenticated) if reason.ends_with("revoked") => error.with_help(
             "log in again, with a new --token if the gateway checks tokens; if the device was \

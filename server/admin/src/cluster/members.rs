@@ -13,7 +13,10 @@ use switchboard_api::v1::{
 use switchboard_engine::{META_GROUP, NodeInfo, NodeState, planted::PlantedBug};
 use switchboard_node::{HandshakeError, Membership, PROTOCOL, PeerNodes, Replicas, hex};
 use switchboard_raft::NodeId;
-use switchboard_service::Shutdown;
+use switchboard_service::{
+    Shutdown,
+    port_probe::{PortMismatch, PortProtocol},
+};
 use switchboard_transport::{KeepAlive, endpoint};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status, transport::Channel};
@@ -189,8 +192,34 @@ impl Members {
         endpoint.connect().await.map_err(unreachable)
     }
 
-    /// Asks the node at an address for its identity.
+    /// Asks the node at an address that an operator has given for its identity. The error says what
+    /// else listens there.
     pub(crate) async fn identify_node(
+        &self,
+        node_id: NodeId,
+        address: &str,
+    ) -> Result<v1::IdentifyResponse, Status> {
+        let began = Instant::now();
+        let failure = match self.ask_identity(node_id, address).await {
+            Ok(response) => return Ok(response),
+            Err(failure) => failure,
+        };
+        // A port that was silent until a timeout would not answer the probe either.
+        if began.elapsed() >= limits::PEER_CONNECT_TIMEOUT || errors::is_answer_of_node(&failure) {
+            return Err(failure);
+        }
+        let mismatch = match PortMismatch::find(address, self.peers.credentials()).await {
+            None => return Err(failure),
+            // The handshake has succeeded, or there would be no answer.
+            Some(PortMismatch::TlsFailure) if failure.code() == Code::Unimplemented => {
+                PortMismatch::Protocol(PortProtocol::OtherGrpc)
+            }
+            Some(mismatch) => mismatch,
+        };
+        Err(errors::wrong_port(node_id, address, mismatch))
+    }
+
+    async fn ask_identity(
         &self,
         node_id: NodeId,
         address: &str,
@@ -263,8 +292,7 @@ impl Members {
         let others =
             current.members.iter().filter(|member| member.node_id != self.replicas.node_id());
         let responses =
-            join_all(others.map(|member| self.identify_node(member.node_id, &member.address)))
-                .await;
+            join_all(others.map(|member| self.ask_identity(member.node_id, &member.address))).await;
         let memberships = responses.into_iter().flatten().filter_map(|response| {
             Membership::from_messages(
                 &response.cluster_id,
@@ -344,8 +372,11 @@ pub(crate) fn identified_member(
     address: &str,
     response: &v1::IdentifyResponse,
 ) -> Result<NodeInfo, Status> {
-    if response.protocol != PROTOCOL || response.node_id != node_id {
+    if response.node_id != node_id {
         return Err(errors::unexpected_node(node_id, address, response.node_id));
+    }
+    if response.protocol != PROTOCOL {
+        return Err(errors::incompatible_node(node_id, address));
     }
     let disk_id = <[u8; 16]>::try_from(&response.disk_id[..]);
     let disk_id = disk_id.map_err(|error| errors::invalid_peer_message(&error))?;

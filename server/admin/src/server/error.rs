@@ -74,6 +74,14 @@ pub enum StoreStartError {
         /// The folder with the data.
         nested: PathBuf,
     },
+    /// The data directory is that of another member.
+    #[error("the data directory is that of node {owner}, not of node {node_id}")]
+    OtherNode {
+        /// The id with which this node was started.
+        node_id: u64,
+        /// The node that has written the data.
+        owner: u64,
+    },
     /// A server cannot be set up.
     #[error("the store cannot serve: {reason}")]
     Serve {
@@ -117,7 +125,22 @@ impl StoreStartError {
     /// Whether the data belongs to another node, or to a cluster of several nodes.
     #[must_use]
     pub fn is_of_another_node(&self) -> bool {
-        matches!(self, Self::Initialize(BootstrapError::OtherVoters { .. }))
+        matches!(
+            self,
+            Self::Initialize(BootstrapError::OtherVoters { .. }) | Self::OtherNode { .. }
+        )
+    }
+
+    /// The node that owns the data, if it is a single other one.
+    #[must_use]
+    pub fn owner_of_data(&self) -> Option<u64> {
+        match self {
+            Self::OtherNode { owner, .. } => Some(*owner),
+            Self::Initialize(BootstrapError::OtherVoters { voters, .. }) if voters.len() == 1 => {
+                voters.first().copied()
+            }
+            _ => None,
+        }
     }
 }
 

@@ -19,7 +19,7 @@ use switchboard_engine::{DirectoryKind, ExportError, Store, StoreOpenError, log:
 use switchboard_output::{
     CommandError, ErrorContext, OutputFormat,
     format::{format_id, format_time, format_with_causes},
-    object, progress_style, row, table,
+    object, progress_style, row, table, wait_with_progress,
 };
 use switchboard_store::{
     ValueCounts, VerifiedGroup,
@@ -51,10 +51,14 @@ pub(crate) enum BackupCommand {
 impl BackupCommand {
     pub(crate) fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         match self {
-            BackupCommand::Create(create) => block_on(create.run(output)),
+            BackupCommand::Create(create) => {
+                block_on(wait_with_progress("the backup to be written", create.run(output)))
+            }
             BackupCommand::Verify(verify) => verify.run(output),
             BackupCommand::Restore(restore) => restore.run(output),
-            BackupCommand::ClaimFiles(claim) => block_on(claim.run(output)),
+            BackupCommand::ClaimFiles(claim) => {
+                block_on(wait_with_progress("the storage of attachments", claim.run(output)))
+            }
         }
     }
 }

@@ -24,6 +24,7 @@ use switchboard_loadgen::{
     storm::{CrowdOptions, StormOptions, run_storm, run_worker},
 };
 use switchboard_output::{CommandError, ErrorContext, OutputFormat, report_table, write_json_file};
+use switchboard_terminal::find_wrong_port;
 
 use self::args::{LoadArgs, TokenArgs};
 use crate::command::store_client::StoreArgs;
@@ -70,6 +71,28 @@ impl BenchCommand {
             );
         }
         switchboard_process::open_files::raise_limit();
+        let gateways = self.gateways().to_vec();
+        let Err(error) = self.run_subcommand(output).await else { return Ok(()) };
+        match find_wrong_port(&gateways).await {
+            Some(wrong_port) => {
+                let message = format!("{}\n{wrong_port}", error.message());
+                Err(error.with_message(message))
+            }
+            None => Err(error),
+        }
+    }
+
+    /// The value of `--gateway`, if the command has that flag.
+    fn gateways(&self) -> &[GatewayAddress] {
+        match self {
+            BenchCommand::Connections(connections) => &connections.options.gateways.addresses,
+            BenchCommand::Message(message) => &message.options.gateways.addresses,
+            BenchCommand::Replay(replay) => &replay.options.gateways.addresses,
+            _ => &[],
+        }
+    }
+
+    async fn run_subcommand(self, output: OutputFormat) -> Result<(), CommandError> {
         match self {
             BenchCommand::Values(values) => values.run(output).await,
             BenchCommand::Locate(locate) => locate.run(output).await,

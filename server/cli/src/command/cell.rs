@@ -8,9 +8,10 @@ use switchboard_api::v1::{
     cell_status::State,
     change_cells_request::{Add, Change, Move, Remove, Resume, Settings},
 };
-use switchboard_output::{CommandError, OutputFormat, object, row, table};
+use switchboard_output::{CommandError, OutputFormat, object, row, table, wait_and_explain};
 
 use self::progress::{CALL_TIMEOUT, CellOperation, CellOutcome, describe_move};
+use crate::command::store_addresses::{append_obstacles, parse_store_address};
 use crate::command::store_client::{StoreArgs, wait_for_ctrl_c};
 
 /// Spread the shards over several clusters, the cells
@@ -31,7 +32,7 @@ pub(crate) enum CellCommand {
     )]
     Add {
         /// A node of the new cluster
-        #[arg(long, value_name = "ADDRESS")]
+        #[arg(long, value_name = "ADDRESS", value_parser = parse_store_address)]
         cell_store: String,
         #[command(flatten)]
         settings: CellSettingsArgs,
@@ -68,7 +69,12 @@ pub(crate) enum CellCommand {
         #[arg(long)]
         name: String,
         /// Nodes of other cells that have new addresses
-        #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
+        #[arg(
+            long,
+            value_name = "ADDRESS",
+            value_delimiter = ',',
+            value_parser = parse_store_address
+        )]
         cell_store: Vec<String>,
         /// Go on although other cells do not answer. If one of them knows a newer owner of a shard,
         /// what this cell writes to that shard will be lost
@@ -111,6 +117,11 @@ impl CellSettingsArgs {
 
 impl CellCommand {
     pub(crate) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
+        let cell_stores = match &self {
+            Self::Add { cell_store, .. } => vec![cell_store.clone()],
+            Self::Resume { cell_store, .. } => cell_store.clone(),
+            _ => Vec::new(),
+        };
         let (store, change) = match self {
             Self::List(store) => (store, None),
             Self::Init(settings) => settings.into_change(Change::Init),
@@ -134,8 +145,21 @@ impl CellCommand {
             let cells = client.list_cells().await?;
             return print_cells(&CellOutcome { cells, ..CellOutcome::default() }, output);
         };
+        let credentials = client.credentials().clone();
+        let operation = async {
+            match CellOperation::new(client, change).run().await {
+                Ok(outcome) => print_cells(&outcome, output),
+                Err(error) => {
+                    let message =
+                        append_obstacles(error.message(), &cell_stores, &credentials).await;
+                    Err(error.with_message(message))
+                }
+            }
+        };
+        let awaited =
+            async { Some(append_obstacles("the cells", &cell_stores, &credentials).await) };
         tokio::select! {
-            outcome = CellOperation::new(client, change).run() => print_cells(&outcome?, output),
+            result = wait_and_explain(awaited, operation) => result,
             () = wait_for_ctrl_c() => Err(CommandError::new("interrupted").with_help(progress::REPEAT_HELP)),
         }
     }

@@ -6,7 +6,9 @@ use switchboard_output::CommandError;
 use switchboard_transport::InProcessNetwork;
 
 use super::block_on_servers;
-use super::server::{ConfigArgs, ServerLayout, run_server, start_error, start_traces};
+use super::server::{
+    ConfigArgs, ServerLayout, find_store_obstacles, run_server, start_error, start_traces,
+};
 use super::settings::SettingFlags;
 
 /// Run a chat: a stateless router between gateways and the store
@@ -38,8 +40,9 @@ impl ChatCommand {
         };
         let name = config.name.as_ref().or(config.advertise.as_ref());
         start_traces(&config.traces, name.map_or(config.listen.to_string(), String::clone))?;
+        let awaited = find_store_obstacles("the store", &config.store, &config.credentials);
         let start = start_chat(config, InProcessNetwork::default(), ServerLayout::Separate);
-        block_on_servers(run_server(start, |_| {}))
+        block_on_servers(run_server(start, awaited, |_| {}))
     }
 }
 

@@ -7,14 +7,18 @@ pub(crate) mod status;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use futures::future::join_all;
 use serde::Serialize;
 use switchboard_api::v1::{
     self, ClusterEvent, ListEventsRequest, history_service_client::HistoryServiceClient,
 };
-use switchboard_output::{CommandError, OutputFormat, format::format_time, object, row, table};
-use switchboard_sdk::Client;
+use switchboard_output::{
+    CommandError, OutputFormat, format::format_time, object, row, table, wait_and_explain,
+};
+use switchboard_sdk::{Client, Credentials};
 use switchboard_store::{config::parse_peer, event_json};
 
+use super::store_addresses::describe_obstacle;
 use super::store_client::StoreArgs;
 use crate::command::store_client::{CALL_TIMEOUT, channel};
 
@@ -95,15 +99,16 @@ impl ClusterCommand {
 impl ClusterInitArgs {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.client(INIT_TIMEOUT)?;
-        let peers = self.peers;
-        let nodes = peers.len();
+        let credentials = client.credentials();
+        if let Some(error) = self.store.find_wrong_port(credentials).await {
+            return Err(error);
+        }
+        let nodes = self.peers.len();
+        let peers = self.peers.clone();
         let request = v1::InitClusterRequest { peers, shards: self.shards.unwrap_or(0) };
-        let mut init = std::pin::pin!(client.init_cluster(request));
-        let created = tokio::select! {
-            created = &mut init => created?,
-            // The client keeps trying for a long time, because the node may still be starting.
-            () = self.store.warn_if_unreachable() => init.await?,
-        };
+        // The client keeps trying for a long time, because nodes may still be starting.
+        let awaited = async { Some(self.describe_wait(credentials).await) };
+        let created = wait_and_explain(awaited, client.init_cluster(request)).await?;
         for node in &created.unreachable_node_ids {
             switchboard_process::telemetry::print(&format!(
                 "node {node} does not answer, and keeps its old address: when it runs again, use \
@@ -115,6 +120,26 @@ impl ClusterInitArgs {
         let created = CreatedCluster { cluster_id, shards, nodes };
         let row = row![created.cluster_id, created.nodes, created.shards];
         output.print_row(&created, ["cluster", "nodes", "shards"], row)
+    }
+
+    /// Names the nodes that do not answer.
+    async fn describe_wait(&self, credentials: &Credentials) -> String {
+        let mut nodes = Vec::new();
+        let store = self.store.first_address();
+        if self.peers.iter().all(|peer| peer.address != store) {
+            nodes.push(("the node in --store".to_owned(), store));
+        }
+        for peer in &self.peers {
+            nodes.push((format!("node {}", peer.node_id), &peer.address));
+        }
+        let probes = nodes.iter().map(async |(name, address)| {
+            Some(format!("{name}: {}", describe_obstacle(address, credentials).await?))
+        });
+        let awaited = Vec::from_iter(join_all(probes).await.into_iter().flatten());
+        if awaited.is_empty() {
+            return "the nodes, which must reach each other at the addresses in --peers".to_owned();
+        }
+        awaited.join("\nand for ")
     }
 }
 

@@ -38,7 +38,7 @@ use super::{
     credentials::require_roles,
     gateway::gateway_error,
     server::{
-        ConfigArgs, RunningServer, ServerLayout, address_of, announce_addresses,
+        ConfigArgs, RunningServer, ServerLayout, address_of, announce_addresses, log_long_wait,
         shutdown_on_signals, start_traces,
     },
     settings::{SettingFlags, list_settings},
@@ -146,7 +146,10 @@ async fn serve(config: &DevConfig, data: &Path) -> Result<(), CommandError> {
     environment.pages = web_chat::router(&web_chat_servers);
     environment.founding_wait = None;
     let local = environment.local.clone();
-    let mut store = start_store(store_config, environment, ServerLayout::Dev).await?;
+    let start = start_store(store_config, environment, ServerLayout::Dev);
+    let mut store =
+        log_long_wait(async { switchboard_store::StoreServer::AWAITED_AT_START.to_owned() }, start)
+            .await?;
     let store_address = address_of(store.addresses(), "store-grpc")
         .ok_or_else(|| CommandError::new("the store has no gRPC listener"))?;
     let store_addresses = vec![store_address.to_string()];
@@ -203,8 +206,9 @@ async fn serve(config: &DevConfig, data: &Path) -> Result<(), CommandError> {
         chat.ready().await;
         gateway.ready().await;
     };
+    let awaited = async { "the chat, the gateway, and any keys of login tokens".to_owned() };
     let is_stopping = tokio::select! {
-        () = all_ready => false,
+        () = log_long_wait(awaited, all_ready) => false,
         () = shutdown.triggered() => true,
     };
     if !is_stopping {

@@ -16,6 +16,7 @@ use switchboard_engine::{
 };
 use switchboard_output::{CommandError, ErrorContext};
 use switchboard_pipe::{PipeError, PipeServer, limits::WINDOW_DEFAULT};
+use switchboard_process::limits::WAIT_NOTICE_DELAY;
 use switchboard_process::{
     config::{Config, ConfigSources, Faults},
     telemetry::{self, LogConfig},
@@ -120,10 +121,16 @@ impl DirectoryCommand {
 
 /// After a crash of the gateway, its old child may still be closing the store.
 fn open_store(dir: &Path) -> Result<Store, StoreOpenError> {
-    let deadline = Instant::now() + DATA_LOCK_TIMEOUT;
+    let began = Instant::now();
+    let deadline = began + DATA_LOCK_TIMEOUT;
+    let mut has_told = false;
     loop {
         match Store::open(dir, Options::default()) {
             Err(StoreOpenError::Log(LogOpenError::InUse { .. })) if Instant::now() < deadline => {
+                if !has_told && began.elapsed() >= WAIT_NOTICE_DELAY {
+                    tracing::warn!("waiting for another process to close {}", dir.display());
+                    has_told = true;
+                }
                 std::thread::sleep(DATA_LOCK_POLL_INTERVAL);
             }
             opened => return opened,
@@ -131,10 +138,12 @@ fn open_store(dir: &Path) -> Result<Store, StoreOpenError> {
     }
 }
 
-/// The variables `SWITCHBOARD_LOG__*`, as the servers read them.
-#[derive(Default, Serialize, Deserialize)]
-struct LogVariables {
-    log: LogConfig,
+switchboard_process::settings! {
+    /// The variables `SWITCHBOARD_LOG__*`, as the servers read them.
+    #[derive(Serialize, Deserialize)]
+    struct LogVariables {
+        log: LogConfig,
+    }
 }
 
 impl Config for LogVariables {

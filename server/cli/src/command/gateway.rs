@@ -23,7 +23,9 @@ use switchboard_transport::InProcessNetwork;
 
 use super::{
     block_on_servers,
-    server::{ConfigArgs, ServerLayout, run_server, start_error, start_traces},
+    server::{
+        ConfigArgs, ServerLayout, find_store_obstacles, run_server, start_error, start_traces,
+    },
     settings::SettingFlags,
     web_chat::{self, RunningServers, read_vapid_public_key},
 };
@@ -87,15 +89,17 @@ impl GatewayCommand {
                 servers.get_or_init(|| started);
             }
         };
+        let awaited = "the store, a chat process, and any keys of login tokens";
+        let awaited = find_store_obstacles(awaited, &config.store, &config.credentials);
         match chat {
             Some(chat) => {
                 let start = GatewayWithChat::start(config, chat, pages, &sources);
                 let start = start.inspect_ok(|both| serve_web_chat(&both.gateway));
-                block_on_servers(run_server(start, |_| {}))
+                block_on_servers(run_server(start, awaited, |_| {}))
             }
             None => {
                 let start = start_gateway(config, InProcessNetwork::default(), pages, &sources);
-                block_on_servers(run_server(start.inspect_ok(serve_web_chat), |_| {}))
+                block_on_servers(run_server(start.inspect_ok(serve_web_chat), awaited, |_| {}))
             }
         }
     }

@@ -11,7 +11,7 @@ use switchboard_api::v1::{
 };
 use switchboard_output::{
     CommandError, ErrorContext, OutputFormat, format::format_time, object, progress_style, row,
-    table, with_alarms,
+    table, wait_with_progress, with_alarms,
 };
 use switchboard_process::{config::TimeUnit, telemetry::printable_line};
 use switchboard_sdk::{Client, Credentials};
@@ -181,7 +181,8 @@ impl GatewayDrainArgs {
         let address = self.find_address(&client).await?;
         let started = Instant::now();
         let progress = start_drain(&address, client.credentials(), self.rate.unwrap_or(0)).await?;
-        let drain = follow_gateway_drain(progress);
+        let drain =
+            wait_with_progress("devices to leave the gateway", follow_gateway_drain(progress));
         let connections = match self.wait {
             None => drain.await?,
             Some(seconds) => {

@@ -2,7 +2,7 @@
 
 mod drain;
 
-use std::{fmt, time::Duration};
+use std::{fmt, slice, time::Duration};
 
 use clap::{Args, Subcommand};
 use comfy_table::Table;
@@ -12,11 +12,12 @@ use switchboard_api::v1::{CatchUpStatus, NodeInfo, PlanRebalanceResponse, catch_
 use switchboard_output::{
     CommandError, OutputFormat,
     format::{format_bytes, format_minute, format_option},
-    object, row, table,
+    object, row, table, wait_and_explain,
 };
 use switchboard_store::view::{ClusterView, NodeView};
 use tokio::time::timeout;
 
+use super::store_addresses::{append_obstacles, parse_store_address};
 use super::{cluster_poll::ClusterState, store_client::StoreArgs};
 use crate::command::moves::{
     MoveProgress, PlacementGoal, count_replicas, fetch_plan, print_obstacles,
@@ -135,9 +136,10 @@ The id of a removed node cannot be used again. Replicas of a shard are placed in
 if possible.")]
 pub(crate) struct NodeAddArgs {
     /// Id of the node, as passed to it by --node-id
-    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(value_parser = parse_node_id)]
     id: u64,
     /// Address that the node advertises, as host:port
+    #[arg(value_parser = parse_store_address)]
     address: String,
     /// Failure domain of the node, such as a rack, a power supply or a data centre
     #[arg(long, value_name = "Z", default_value = "")]
@@ -168,6 +170,11 @@ pub(crate) struct NodeRemoveArgs {
     store: StoreArgs,
 }
 
+fn parse_node_id(text: &str) -> Result<u64, String> {
+    let id = text.parse().ok().filter(|id| *id > 0);
+    id.ok_or_else(|| "must be a number above 0, as in `node add 4 10.0.0.4:7400`".to_owned())
+}
+
 impl NodeAddArgs {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect_to_majority().await?;
@@ -175,8 +182,15 @@ impl NodeAddArgs {
         let map = client.shard_map().await?;
         let is_member = map.nodes.iter().any(|node| node.node_id == self.id);
         let state = if is_member { "updated" } else { "added" };
-        let node = NodeInfo { node_id: self.id, address: self.address };
-        let placement_version = client.add_node(node, &self.zone, self.lost_disk).await?;
+        let node = NodeInfo { node_id: self.id, address: self.address.clone() };
+        let awaited = async {
+            let name = format!("node {}", self.id);
+            Some(
+                append_obstacles(&name, slice::from_ref(&self.address), client.credentials()).await,
+            )
+        };
+        let addition = client.add_node(node, &self.zone, self.lost_disk);
+        let placement_version = wait_and_explain(awaited, addition).await?;
         let replicas = count_replicas(self.id, &map.placement);
         if self.wait {
             // Progress goes to standard error, so that the result stays one JSON object.

@@ -8,8 +8,12 @@ use clap::Args;
 use serde_json::Value;
 use switchboard_output::{CommandError, ErrorContext, print_line};
 use switchboard_process::config::{self, Config, ConfigError, ConfigSources};
+use switchboard_process::limits::WAIT_NOTICE_DELAY;
+use switchboard_process::tls::CredentialFiles;
 use switchboard_process::traces::{self, TracesConfig};
 use switchboard_process::{BindError, Shutdown, announce, open_files, ready, telemetry};
+
+use super::store_addresses::append_obstacles;
 
 /// Options of every server.
 #[derive(Debug, Args)]
@@ -113,6 +117,8 @@ impl ServerLayout {
 pub(crate) trait RunningServer {
     /// The server's name in messages to the user.
     const NAME: &'static str;
+    /// What the server may wait for before it listens.
+    const AWAITED_AT_START: &'static str = "the keys, certificates and storage of this process";
 
     /// The addresses of its listeners, by name.
     fn addresses(&self) -> Vec<(&'static str, SocketAddr)>;
@@ -135,6 +141,7 @@ pub(crate) trait RunningServer {
 
 impl RunningServer for switchboard_store::StoreServer {
     const NAME: &'static str = "store";
+    const AWAITED_AT_START: &'static str = "the data directory to be read";
 
     fn addresses(&self) -> Vec<(&'static str, SocketAddr)> {
         self.addresses().to_vec()
@@ -215,21 +222,23 @@ pub(crate) fn announce_addresses(server: &impl RunningServer) {
 }
 
 /// Starts a server and runs it until a signal asks it to stop. Calls `on_start` with the bound
-/// addresses.
+/// addresses. `find_awaited` says why the server is not ready, if that takes long.
 pub(crate) async fn run_server<S: RunningServer>(
     start: impl Future<Output = Result<S, CommandError>>,
+    find_awaited: impl Future<Output = String>,
     on_start: impl FnOnce(&[(&'static str, SocketAddr)]),
 ) -> Result<(), CommandError> {
     // Signal handlers are installed first, because startup can be slow and SIGHUP must not end the
     // process.
     let shutdown = shutdown_on_signals()?;
+    let start = log_long_wait(async { S::AWAITED_AT_START.to_owned() }, start);
     let Some(started) = shutdown.token().run_until_cancelled(start).await else { return Ok(()) };
     let mut server = started?;
     on_start(&server.addresses());
     announce_addresses(&server);
     switchboard_process::notify_service_manager();
     let serve = async {
-        if let Err(reason) = server.ready_or_refused().await {
+        if let Err(reason) = log_long_wait(find_awaited, server.ready_or_refused()).await {
             return reason;
         }
         ready();
@@ -244,6 +253,34 @@ pub(crate) async fn run_server<S: RunningServer>(
         Some(reason) => Err(CommandError::new(format!("the {} failed: {reason}", S::NAME))),
         None => Ok(()),
     }
+}
+
+/// Runs `work`, and logs what it waits for if that takes long.
+pub(super) async fn log_long_wait<T>(
+    find_awaited: impl Future<Output = String>,
+    work: impl Future<Output = T>,
+) -> T {
+    let notice = async {
+        tokio::time::sleep(WAIT_NOTICE_DELAY).await;
+        let awaited = find_awaited.await;
+        tracing::info!("waiting for {awaited}");
+        std::future::pending().await
+    };
+    tokio::select! {
+        result = work => result,
+        never = notice => never,
+    }
+}
+
+/// Says that a gateway or a chat waits for `awaited`, and what is wrong at the addresses in `store`.
+pub(super) fn find_store_obstacles(
+    awaited: &'static str,
+    store: &[String],
+    files: &CredentialFiles,
+) -> impl Future<Output = String> + use<> {
+    let store = store.to_vec();
+    let files = files.clone();
+    async move { append_obstacles(awaited, &store, &files.load().unwrap_or_default()).await }
 }
 
 /// Returns a `Shutdown` that is triggered by SIGTERM or SIGINT. After this call, SIGHUP does not

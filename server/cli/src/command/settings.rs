@@ -2,12 +2,16 @@
 
 use std::marker::PhantomData;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 
-use clap::builder::NonEmptyStringValueParser;
+use clap::builder::{NonEmptyStringValueParser, TypedValueParser as _};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, value_parser};
 use serde::Serialize;
 use serde_json::{Map, Value};
-use switchboard_process::config::{Field, Settings, TimeUnit, ValueKind, variable_name};
+use switchboard_process::config::{
+    Field, Settings, TimeUnit, ValueKind, is_size_key, parse_listen_address, parse_size,
+    variable_name,
+};
 
 /// A setting or a section, as one configuration has it.
 #[derive(Debug)]
@@ -83,9 +87,14 @@ impl Setting {
                 let parse = move |text: &str| unit.parse_whole::<u64>(text);
                 return Some(arg.value_parser(parse).value_name("TIME"));
             }
+            ValueKind::Integer(_) if is_size_key(&self.key) => {
+                (arg.value_parser(parse_size), "SIZE")
+            }
             ValueKind::Integer(max) => (arg.value_parser(value_parser!(u64).range(0..=max)), "N"),
-            ValueKind::Address => (arg.value_parser(value_parser!(SocketAddr)), "A"),
-            ValueKind::Path => (arg.value_parser(NonEmptyStringValueParser::new()), "FILE"),
+            ValueKind::Address => (arg.value_parser(parse_listen_address), "A"),
+            ValueKind::Path => {
+                (arg.value_parser(NonEmptyStringValueParser::new().map(PathBuf::from)), "FILE")
+            }
             ValueKind::Text => (arg, name),
             ValueKind::List => (arg.action(ArgAction::Append).value_delimiter(','), name),
             ValueKind::Section(_) | ValueKind::Flattened(_) | ValueKind::Internal => return None,
@@ -101,7 +110,8 @@ impl Setting {
             ValueKind::Switch => matches.get_flag(id).then_some(true)?.into(),
             ValueKind::Integer(_) => (*matches.get_one::<u64>(id)?).into(),
             ValueKind::Address => matches.get_one::<SocketAddr>(id)?.to_string().into(),
-            ValueKind::Path | ValueKind::Text => matches.get_one::<String>(id)?.as_str().into(),
+            ValueKind::Path => matches.get_one::<PathBuf>(id)?.to_str()?.into(),
+            ValueKind::Text => matches.get_one::<String>(id)?.as_str().into(),
             ValueKind::List => matches.get_many::<String>(id)?.map(String::as_str).collect(),
             ValueKind::Section(_) | ValueKind::Flattened(_) | ValueKind::Internal => return None,
         })

@@ -8,7 +8,7 @@ use clap::Args;
 use switchboard_engine::fs::lacks_descriptors;
 use switchboard_output::CommandError;
 use switchboard_output::format::format_with_causes;
-use switchboard_process::addresses;
+use switchboard_process::{addresses, config::is_host_port};
 use switchboard_store::{Environment, StoreConfig, StoreStartError};
 
 use super::block_on_store;
@@ -44,6 +44,13 @@ impl StoreCommand {
             return Ok(());
         };
         start_traces(&config.traces, format!("node-{}", config.node_id))?;
+        // Earlier releases start with such an address, so it is no error.
+        if !config.advertise.is_empty() && !is_host_port(&config.advertise) {
+            tracing::warn!(
+                "`advertise` is `{}`, which no client can call: it must be HOST:PORT",
+                config.advertise
+            );
+        }
         block_on_store(async {
             let data = config.data.clone();
             let has_started = AtomicBool::new(false);
@@ -52,7 +59,9 @@ impl StoreCommand {
                 write_addresses(&data, bound);
             };
             let start = start_store(config, Environment::default(), ServerLayout::Separate);
-            let result = Box::pin(run_server(start, write)).await;
+            let awaited = "a majority of this node's cluster, or for `switchboard cluster init` or \
+                           `node add` if it has none";
+            let result = Box::pin(run_server(start, async { awaited.to_owned() }, write)).await;
             // After a refused start, the file belongs to the process that has the directory.
             if has_started.load(Ordering::Relaxed) {
                 addresses::remove(&data);
@@ -70,6 +79,12 @@ pub(super) async fn start_store(
 ) -> Result<switchboard_store::StoreServer, CommandError> {
     let data = config.data.display().to_string();
     let node_id = config.node_id;
+    if config.data.is_file() {
+        let error = start_error("store", format!("{data} is a file, not a directory"), false);
+        return Err(error.with_help(
+            "give a directory with --data. `switchboard backup restore` makes one from a backup",
+        ));
+    }
     switchboard_store::start_with(config, environment).await.map_err(|error| {
         let command_error =
             start_error("store", format_with_causes(&error), error.is_configuration_error());
@@ -82,14 +97,19 @@ pub(super) async fn start_store(
                 "run `switchboard log inspect {data}` to see the damage. If other nodes have \
                  replicas: move {data} away, start this node with an empty directory, and run \
                  `switchboard node add {node_id} ADDRESS --lost-disk`; the node then copies their \
-                 data. Otherwise restore a backup with `switchboard backup restore`"
+                 data. Otherwise keep {data}, which has the only copy of the writes since the last \
+                 backup, and restore that backup elsewhere with `switchboard backup restore`"
             )),
-            error if error.is_in_use() => command_error
-                .with_help("stop the other process, or choose another directory with --data"),
-            error if error.is_of_another_node() => command_error.with_help(
-                "use --node-id to pass the id of the node that owns the data, or choose another \
-                 directory with --data",
+            error if error.is_in_use() => command_error.with_help(
+                "this node may be running already. To restart it, stop the other process first. A \
+                 further node needs its own --node-id and --data",
             ),
+            error if let Some(owner) = error.owner_of_data() => command_error.with_help(format!(
+                "start the node with `--node-id {owner}`. If this is to be node {node_id}, give it \
+                 its own directory with --data"
+            )),
+            error if error.is_of_another_node() => command_error
+                .with_help("use --node-id to pass the id of the node that owns the data"),
             error if error.has_unsupported_format() => command_error.with_help(format!(
                 "{data} is not damaged: start the release that has last written it, or a later one"
             )),
@@ -98,8 +118,8 @@ pub(super) async fn start_store(
                  service",
             ),
             StoreStartError::Open(_) => command_error.with_help(format!(
-                "check that {data} is writable and has free space, or choose another directory \
-                 with --data. `switchboard log inspect {data}` shows what it contains"
+                "check that {data} is writable and has free space. `switchboard log inspect \
+                 {data}` shows what it contains"
             )),
             _ => command_error,
         }

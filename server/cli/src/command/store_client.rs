@@ -7,15 +7,15 @@ use futures::{StreamExt as _, future::join_all, stream::FuturesOrdered};
 use switchboard_api::alarm;
 use switchboard_api::v1::cluster_service_client::ClusterServiceClient;
 use switchboard_api::v1::{ItemStatus, ListMovesRequest, ShardMapRequest, StatusResponse};
-use switchboard_output::CommandError;
 use switchboard_output::format::format_with_causes;
-use switchboard_process::{shared_settings::STORE_ADDRESS, telemetry};
+use switchboard_output::{CommandError, wait_and_explain};
+use switchboard_process::shared_settings::STORE_ADDRESS;
 use switchboard_sdk::{Client, ClientOptions, Credentials};
 use switchboard_transport::{Endpoint, KeepAlive};
 use tonic::{Code, Status, transport::Channel};
 
 use super::credentials::CredentialArgs;
-use super::port_probe::explain_port;
+use super::store_addresses::{append_obstacles, explain_port, parse_store_address};
 use crate::limits::NODE_PROBE_TIMEOUT;
 
 /// How long a command waits for a connection, and for each answer.
@@ -67,7 +67,7 @@ impl StoreArgs {
     }
 
     /// The first address.
-    fn first_address(&self) -> &str {
+    pub(crate) fn first_address(&self) -> &str {
         self.store.first().map(String::as_str).unwrap_or_default()
     }
 
@@ -87,7 +87,9 @@ impl StoreArgs {
             .with_deadline(call_timeout)
             .with_credentials(self.credentials()?);
         Client::connect(&self.store, options).map_err(|error| {
-            CommandError::usage(format!("invalid --store {}: {error}", self.addresses()))
+            let form = self.store.iter().find_map(|address| parse_store_address(address).err());
+            let reason = form.unwrap_or_else(|| error.to_string());
+            CommandError::usage(format!("invalid --store {}: {reason}", self.addresses()))
         })
     }
 
@@ -141,12 +143,18 @@ impl StoreArgs {
                 None => std::future::pending().await,
             }
         };
-        tokio::select! {
-            ready = client.ready(CALL_TIMEOUT) => if ready.is_err() {
-                return Err(self.no_answer_error(client.credentials()).await);
-            },
-            error = refusal => return Err(error),
-        }
+        let connection = async {
+            tokio::select! {
+                ready = client.ready(CALL_TIMEOUT) => match ready {
+                    Ok(_) => Ok(()),
+                    Err(_) => Err(self.no_answer_error(client.credentials()).await),
+                },
+                error = refusal => Err(error),
+            }
+        };
+        let awaited =
+            async { Some(append_obstacles("the store", &self.store, client.credentials()).await) };
+        wait_and_explain(awaited, connection).await?;
         Ok(client)
     }
 
@@ -227,24 +235,18 @@ impl StoreArgs {
         .await
     }
 
-    /// Says on standard error why the first node cannot be called, if that is the case.
-    pub(crate) async fn warn_if_unreachable(&self) {
-        let reason = match self.first_channel().await {
-            Err(error) => error.message().to_owned(),
-            Ok(channel) => {
-                match ClusterServiceClient::new(channel).shard_map(ShardMapRequest {}).await {
-                    // Only a status that comes from the connection has a source.
-                    Err(status) if std::error::Error::source(&status).is_some() => {
-                        format!("{}: {}", no_answer_message(self.first_address()), status.message())
-                    }
-                    _ => return,
-                }
-            }
-        };
-        telemetry::print(&format!(
-            "{reason}\ntrying again; a node with a certificate needs --cluster-ca, \
-             --cluster-cert and --cluster-key"
-        ));
+    /// Returns the error to show if the first address answers, but not as a node that can be called.
+    pub(crate) async fn find_wrong_port(&self, credentials: &Credentials) -> Option<CommandError> {
+        let address = self.first_address();
+        let find_failure =
+            async || match JoinStatus::request(address, credentials, NODE_PROBE_TIMEOUT).await {
+                JoinStatus::Failed(failure) => Some(failure),
+                _ => None,
+            };
+        let error = explain_port(address, credentials, &find_failure().await?).await?;
+        // The node may have started between the call and the probe.
+        find_failure().await?;
+        Some(error)
     }
 
     async fn first_channel(&self) -> Result<Channel, CommandError> {

@@ -28,7 +28,7 @@ use switchboard_import::{
 use switchboard_output::{
     CommandError, ErrorContext as _, OutputFormat,
     format::{encode_base64, format_time, format_user, parse_user},
-    print_json_line, print_line, row, table,
+    print_json_line, print_line, row, table, wait_for, wait_with_progress,
 };
 use switchboard_process::config::TimeUnit;
 use switchboard_sdk::Client;
@@ -165,7 +165,10 @@ impl ValueCommand {
         match self {
             Self::Get { key, source } => get(key, source, output).await,
             Self::Put { key, value, ttl, if_version, scope } => {
-                let data = value.map_or_else(read_input, |text| Ok(text.into_bytes()))?;
+                let data = match value {
+                    Some(text) => text.into_bytes(),
+                    None => wait_for_input().await?,
+                };
                 let (client, name) = scope.connect(Some(key)).await?;
                 let mut put = ValueWrite { if_version, ..ValueWrite::put(name, data) };
                 if let Some(ttl) = ttl {
@@ -184,8 +187,12 @@ impl ValueCommand {
                 output.print(&json!({ "deleted": deleted }), |_| format!("deleted: {deleted}"))
             }
             Self::List { prefix, source } => list(prefix, source, output).await,
-            Self::Watch { prefix, scope } => watch(scope.connect(prefix).await?, output).await,
-            Self::Import(import) => Box::pin(import.run(output)).await,
+            Self::Watch { prefix, scope } => {
+                wait_for("changes of values", watch(scope.connect(prefix).await?, output)).await
+            }
+            Self::Import(import) => {
+                wait_with_progress("the keys of Redis", import.run(output)).await
+            }
         }
     }
 }
@@ -196,6 +203,12 @@ fn parse_ttl(text: &str) -> Result<Duration, String> {
         return Err("must be at least 1ms; a value without --ttl never expires".to_owned());
     }
     Ok(Duration::from_millis(milliseconds as u64))
+}
+
+async fn wait_for_input() -> Result<Vec<u8>, CommandError> {
+    let awaited = "the value on standard input: end it with Ctrl-D, or give it after the key";
+    let read = wait_for(awaited, tokio::task::spawn_blocking(read_input)).await;
+    read.context("cannot read standard input")?
 }
 
 fn read_input() -> Result<Vec<u8>, CommandError> {

@@ -20,6 +20,7 @@ The variable is `SWITCHBOARD_` and the key in capitals. Two underscores follow t
 
 A duration is a number in the unit that its key names, or a text such as `\"90s\"` or `\"1h30m\"`.
 The units of a text are `ms`, `s`, `m`, `h` and `d`.
+A size is a number of bytes, or a text such as `\"512MiB\"` or `\"2GB\"`. A GB has 10^9 bytes, and a GiB 2^30.
 ";
 
 const BYTE_UNITS: &[(u64, &str)] = &[(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];

@@ -42,6 +42,10 @@ impl Default for TestConfig {
     }
 }
 
+impl switchboard_process::config::Settings for TestConfig {
+    const FIELDS: &'static [switchboard_process::config::Field] = &[];
+}
+
 impl Config for TestConfig {
     fn validate(&self, faults: &mut Faults) {
         faults.check(!self.name.is_empty(), "name", "is empty");

@@ -25,6 +25,7 @@ mod last_copies;
 mod linearizability;
 mod load;
 mod memory;
+mod mistakes;
 mod operators;
 mod outside_services;
 mod own_gateway;

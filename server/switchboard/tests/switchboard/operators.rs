@@ -123,7 +123,7 @@ fn processes_with_certificates_serve_devices_and_log_nothing_secret() {
     let mut stores = start_stores(&settings, dir.path());
     let first = stores[0].arg("--listen");
     start_process(["cluster", "init", "--store", &first, "--peers", &format!("1={first}")])
-        .wait_for_message("needs --cluster-ca");
+        .wait_for_message("set --cluster-ca");
     binary().init_cluster(&mut stores, 2, &admin).unwrap();
     let all = store_addresses(&stores);
 

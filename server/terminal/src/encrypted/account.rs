@@ -10,7 +10,7 @@ use switchboard_messenger::{ConversationError, MessengerEvent, RecoveryError, Up
 use switchboard_output::{
     ErrorContext as _, OutputFormat,
     format::{format_user, parse_user},
-    object,
+    object, wait_with_progress,
 };
 use switchboard_process::telemetry;
 use tokio::{task::spawn_blocking, time::timeout};
@@ -331,7 +331,8 @@ impl EncryptedDevice {
         ));
         if io::stdin().is_terminal() {
             telemetry::print("Start a new account without the conversations? [y/N]");
-            let answer = self.drive(spawn_blocking(|| io::stdin().lines().next())).await?;
+            let answer = spawn_blocking(|| io::stdin().lines().next());
+            let answer = self.drive(wait_with_progress("an answer", answer)).await?;
             let answer =
                 answer.ok().flatten().transpose().context("cannot ask for confirmation")?;
             if !["y", "yes"].contains(&answer.unwrap_or_default().trim().to_lowercase().as_str()) {

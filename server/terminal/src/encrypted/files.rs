@@ -10,7 +10,9 @@ use indicatif::ProgressBar;
 use switchboard_messenger::{
     ConversationError, FileError, FileOptions, LocalMessage, MessageKey, Messenger, QueuedFile,
 };
-use switchboard_output::{ErrorContext as _, format::format_user, progress_style};
+use switchboard_output::{
+    ErrorContext as _, format::format_user, progress_style, wait_with_progress,
+};
 use switchboard_process::telemetry;
 use tokio::{
     sync::watch,
@@ -117,7 +119,7 @@ impl EncryptedDevice {
         }
         self.reconnects |= self.messenger.connection().number() != 0;
         tokio::select! {
-            result = self.drive(work) => result,
+            result = wait_with_progress("the transfer of a file", self.drive(work)) => result,
             () = show_until_stalled(progress, stall_max) => {
                 let error = format!("the transfer has stalled for {} s", stall_max.as_secs());
                 Err(DeviceError::new(error).with_help(RESUME_ADVICE))

@@ -287,6 +287,10 @@ impl BackupRestoreArgs {
             RestoreError::NoSpace { .. } => failure.with_help(
                 "nothing was written: choose another --out, or mount a disk at each node-ID in it",
             ),
+            RestoreError::Verify(_) => failure.with_help(
+                "check that this is a whole file of `switchboard backup create`, and not of a \
+                 later release",
+            ),
             _ => failure,
         }
     }

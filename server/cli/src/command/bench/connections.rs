@@ -30,7 +30,7 @@ use crate::command::store_client::StoreArgs;
   switchboard bench connections --count 1000 --hold 60 --output json")]
 pub(crate) struct BenchConnectionsArgs {
     #[command(flatten)]
-    options: ConnectionOptions,
+    pub(super) options: ConnectionOptions,
     #[command(flatten)]
     measurement: MeasurementOptions,
     #[command(flatten)]

@@ -19,7 +19,7 @@ use switchboard_loadgen::{
     cluster_check::{CheckSpeed, CheckedLoad, check_load},
     options::seconds_between,
 };
-use switchboard_output::{CommandError, OutputFormat, object, row, table};
+use switchboard_output::{CommandError, OutputFormat, object, row, table, wait_with_progress};
 use switchboard_sdk::{Client, Credentials};
 use tokio::time::timeout;
 
@@ -76,7 +76,7 @@ pub(crate) struct ClusterCheckPerfArgs {
 impl CheckCommand {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let CheckCommand::Perf(perf) = self;
-        perf.run(output).await
+        wait_with_progress("the measurements to end", perf.run(output)).await
     }
 }
 

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use switchboard_api::v1::{self, list_nodes_response::Node};
-use switchboard_output::CommandError;
+use switchboard_output::{CommandError, wait_with_progress};
 use switchboard_sdk::{Client, Error};
 use tokio::time::{Instant, sleep};
 
@@ -165,10 +165,11 @@ impl PlacementGoal<'_> {
         client: &Client,
         progress: &mut MoveProgress,
     ) -> Result<EndedMoves, CommandError> {
+        let polls = self.poll_until_reached(client, progress);
         let ended = tokio::select! {
             biased;
             () = wait_for_ctrl_c() => Err(self.unfinished_error("interrupted")),
-            ended = self.poll_until_reached(client, progress) => ended,
+            ended = wait_with_progress("replicas to move", polls) => ended,
         };
         progress.clear();
         ended

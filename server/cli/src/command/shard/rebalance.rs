@@ -11,7 +11,9 @@ use switchboard_api::{
 };
 use switchboard_engine::FormatFeature;
 use switchboard_output::format::format_bytes;
-use switchboard_output::{CommandError, OutputFormat, object, print_json_line, print_line};
+use switchboard_output::{
+    CommandError, OutputFormat, object, print_json_line, print_line, wait_for,
+};
 use switchboard_process::telemetry;
 use switchboard_sdk::{Client, Error};
 use switchboard_store::limits::REPLICAS_PER_SHARD;
@@ -90,7 +92,7 @@ impl ShardRebalanceArgs {
             ));
         }
         let state = tokio::select! {
-            state = wait_for_leaders(&client, state) => state?,
+            state = wait_for("leaders to spread", wait_for_leaders(&client, state)) => state?,
             () = wait_for_ctrl_c() => return Err(CommandError::new("interrupted; the replicas are even")),
         };
         print_end(&state, moved, started.elapsed(), output)

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use switchboard_api::v1::{self, BeginSplitRequest, SplitProgress};
-use switchboard_output::{CommandError, OutputFormat, object, row};
+use switchboard_output::{CommandError, OutputFormat, object, row, wait_for};
 use switchboard_process::telemetry;
 use switchboard_sdk::{Client, Error};
 
@@ -64,7 +64,7 @@ impl ShardSplitArgs {
         };
         let interrupted = CommandError::new("interrupted").with_help(RESUME_HELP);
         let shards = tokio::select! {
-            shards = wait_for_end(&client, first) => shards?,
+            shards = wait_for("the split to end", wait_for_end(&client, first)) => shards?,
             () = wait_for_ctrl_c() => return Err(interrupted),
         };
         if self.to > Some(shards) {

@@ -43,8 +43,9 @@ impl AddressClaim {
         match self {
             Self::Member => format!(
                 "a running cluster knows the address of node {node_id} with another disk. If that \
-                 disk is lost, start the node without `single`, and run `switchboard node add \
-                 {node_id} ADDRESS --lost-disk` at another member"
+                 disk is only not mounted, start the node on it. If it is lost, start the node \
+                 without `single`, and run `switchboard node add {node_id} ADDRESS --lost-disk` at \
+                 another member"
             ),
             Self::OtherCell => format!(
                 "another cell knows the address of node {node_id} as that of a cell, and a new \
