@@ -229,6 +229,8 @@ reasons! {
         NO_CLUSTER,
         /// The node belongs to another cluster.
         OTHER_CLUSTER,
+        /// The addresses of a starting client belong to several clusters, and none of these has most.
+        SEVERAL_CLUSTERS,
         /// The node at the address has another id.
         OTHER_NODE,
         /// The node is not a member of the cluster, or not a voter of the shard.

@@ -1,4 +1,4 @@
-//! An empty file in the data directory that records unfinished work across a crash.
+//! An empty file in the data directory that records a fact, such as unfinished work, across a crash.
 
 use std::io;
 

@@ -21,19 +21,22 @@ use switchboard_api::{
     limits::GRPC_MESSAGE_BYTES_MAX,
     rpc::{Method as _, split_path},
     v1::methods::{
-        AccessService, CellPeerService, ClaimService, GatewayEventService, GatewayService,
-        KeyService, MailboxService, PeerService, PresenceService, ReportService, SessionService,
-        UserService, ValueCollectionService, ValueService,
+        AccessService, CellPeerService, ClaimService, ClusterService, GatewayEventService,
+        GatewayService, KeyService, MailboxService, PeerService, PresenceService, ReportService,
+        SessionService, UserService, ValueCollectionService, ValueService,
     },
 };
 use switchboard_service::{
     CertificateRole, Readiness, Shutdown,
-    grpc::{AcceptedCallers, BudgetRule, GrpcOptions, GrpcServer, Interceptor, Permission, Rpc},
+    grpc::{
+        AcceptedCallers, BudgetRule, GrpcOptions, GrpcServer, Interceptor, Permission, Rpc,
+        out_of_service,
+    },
 };
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use tonic::{Code, Status};
 
-use crate::{errors, limits, store_node::StoreNode};
+use crate::{cluster::peers::PeerNodes, errors, health::REMOVED, limits, store_node::StoreNode};
 
 /// The services whose requests may have [`GRPC_MESSAGE_BYTES_MAX`] bytes.
 const LARGE_REQUEST_SERVICES: [&str; 3] =
@@ -67,6 +70,13 @@ const SERVED_DURING_OUTAGES: [&str; 5] = [
     MailboxService::Stat::PATH,
     GatewayService::List::PATH,
     GatewayService::KeepAlive::PATH,
+];
+
+/// The rpcs by which a removed node says that it was removed.
+const SERVED_AFTER_REMOVAL: [&str; 3] = [
+    ClusterService::Status::PATH,
+    ClusterService::ShardMap::PATH,
+    ClusterService::WatchShardMap::PATH,
 ];
 
 /// The services that are charged to the budget of all clients. The others serve nodes, leases and
@@ -118,6 +128,7 @@ pub fn build_grpc_server(
     let mut rpcs = rpcs::rpcs(store);
     rpcs.extend(further_rpcs);
     let interceptor = measure_calls(store.shutdown.clone());
+    let member_interceptor = refuse_after_removal(store.peers.clone(), interceptor.clone());
     let mut health_names = BTreeSet::new();
     for rpc in &mut rpcs {
         let (service, _) = split_path(rpc.permission.path);
@@ -128,7 +139,10 @@ pub fn build_grpc_server(
         rpc.needs_service = CLIENT_SERVICES.contains(&service)
             && !SERVED_DURING_OUTAGES.contains(&rpc.permission.path);
         if !INTERNAL_SERVICES.contains(&service) {
-            rpc.interceptor = Some(interceptor.clone());
+            let needs_membership = !CLIENT_SERVICES.contains(&service)
+                && !SERVED_AFTER_REMOVAL.contains(&rpc.permission.path);
+            let chosen = if needs_membership { &member_interceptor } else { &interceptor };
+            rpc.interceptor = Some(chosen.clone());
             health_names.insert(service);
         }
     }
@@ -139,6 +153,17 @@ pub fn build_grpc_server(
         streams_max: Some(limits::HTTP2_STREAMS_MAX),
     };
     GrpcServer::new(rpcs, options, readiness, accepted).with_budget(&store.budget)
+}
+
+/// Sends operators on to a member, because a removed node would answer from its outdated state.
+fn refuse_after_removal(peers: Arc<PeerNodes>, next: Interceptor) -> Interceptor {
+    Arc::new(move |rpc, call| {
+        if peers.is_removed() {
+            let refusal = out_of_service(REMOVED, Some(limits::RETRY_AFTER));
+            return next(rpc, Box::pin(async { Err(refusal) }));
+        }
+        next(rpc, call)
+    })
 }
 
 /// Counts and times calls, and makes a shutdown wait for them. A call counts until its response

@@ -37,6 +37,7 @@ const READINESS_INTERVAL: Duration = Duration::from_millis(250);
 const ALL_SHARDS_WAIT_MAX: Duration = Duration::from_secs(10);
 
 const TOO_FEW_LEADERS: &str = "it reaches the leaders of fewer than half of the shards";
+pub(crate) const REMOVED: &str = "it was removed from its cluster";
 
 pub struct NodeHealth {
     replicas: Arc<Replicas>,
@@ -99,6 +100,7 @@ impl NodeHealth {
     pub fn explain_failed_check(&self) -> Option<String> {
         let is_starting = *self.service.borrow() == ServiceState::Starting;
         match self.replicas.shard_count() {
+            _ if self.peers.is_removed() => Some(REMOVED.to_owned()),
             None => Some("it belongs to no cluster yet".to_owned()),
             _ if is_starting && !self.serves_half_of_the_shards() => {
                 Some(TOO_FEW_LEADERS.to_owned())
@@ -205,6 +207,9 @@ impl NodeHealth {
 
     /// `unserved_for` is the time since the node has last served half of the shards.
     fn find_outage(&self, unserved_for: Duration) -> Option<String> {
+        if self.peers.is_removed() {
+            return Some(REMOVED.to_owned());
+        }
         if matches!(self.replicas.cell_phase(), Some(CellPhase::Replaced | CellPhase::Removed)) {
             return self.replicas.explain_inactive_cell().map(str::to_owned);
         }

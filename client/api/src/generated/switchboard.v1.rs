@@ -4277,6 +4277,16 @@ pub struct ShardMapResponse {
     /// The storage format that the cluster writes. 0: the node runs release 0.3 or an earlier one.
     #[prost(uint32, tag = "6")]
     pub format_active: u32,
+    /// Hexadecimal. A restore changes it. Empty: the node has no cluster, or runs release 0.7.0 or an
+    /// earlier one.
+    #[prost(string, tag = "7")]
+    pub cluster_id: ::prost::alloc::string::String,
+    /// The same in all cells of one system. Empty: the cluster is not a cell.
+    #[prost(string, tag = "8")]
+    pub system_id: ::prost::alloc::string::String,
+    /// The node was removed from the cluster. The map is the last one that it knew, without the node.
+    #[prost(bool, tag = "9")]
+    pub is_removed: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchShardMapRequest {}
@@ -4440,6 +4450,9 @@ pub struct StatusResponse {
     /// One for each silent node that has replicas. Only the leader of the meta group reports them.
     #[prost(message, repeated, tag = "45")]
     pub replacements: ::prost::alloc::vec::Vec<ReplacementStatus>,
+    /// The node was removed from the cluster, so what it knows of the cluster is outdated.
+    #[prost(bool, tag = "50")]
+    pub is_removed: bool,
 }
 /// When other nodes take the replicas of a node that stays silent.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

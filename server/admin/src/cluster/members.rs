@@ -21,10 +21,13 @@ use switchboard_transport::{KeepAlive, endpoint};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status, transport::Channel};
 
-use crate::{errors, limits};
+use crate::{MarkerFile, errors, limits};
 
 /// How long nodes with new addresses may take to elect a leader and record the addresses.
 const NEW_ADDRESSES_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// With this file, a removed node says so even if it reaches no member after a restart.
+const REMOVED_FILE: MarkerFile = MarkerFile("removed");
 
 /// New addresses stay in the memory of the nodes.
 const ADDRESSES_NOT_RECORDED: PlantedBug = PlantedBug("addresses-not-recorded");
@@ -51,6 +54,9 @@ impl Members {
         if !founders.is_empty() {
             replicas.expect_founding();
         }
+        if REMOVED_FILE.exists(replicas.raft()).is_ok_and(|exists| exists) {
+            peers.mark_removed();
+        }
         Arc::new(Self {
             replicas: replicas.clone(),
             peers: peers.clone(),
@@ -76,10 +82,7 @@ impl Members {
     /// Builds the `Identify` response: this node's identity and the membership that it knows.
     pub(crate) fn identity(&self) -> v1::IdentifyResponse {
         let membership = self.peers.membership();
-        let cluster_id =
-            membership.as_ref().map(|membership| membership.cluster_id).or_else(|| {
-                self.replicas.read_meta(|meta| meta.cluster()).map(|cluster| cluster.cluster_id)
-            });
+        let cluster_id = self.replicas.cluster_id();
         let formats = self.replicas.raft().formats();
         let import_id = self.replicas.raft().import_id();
         v1::IdentifyResponse {
@@ -267,10 +270,21 @@ impl Members {
             };
             tokio::select! {
                 () = token.cancelled() => return,
+                () = self.peers.wait_for_removal() => break,
                 // A lack of space or of file descriptors passes.
                 () = tokio::time::sleep(limits::MEMBERSHIP_REFRESH_PAUSE), if !is_saved => {}
                 changed = applied.changed() => if changed.is_err() { return },
             }
+        }
+        self.save_removal().await;
+        token.cancelled().await;
+    }
+
+    async fn save_removal(&self) {
+        let replicas = self.replicas.clone();
+        let saved = tokio::task::spawn_blocking(move || REMOVED_FILE.create(replicas.raft())).await;
+        if let Ok(Err(error)) = saved {
+            tracing::error!("{}", REMOVED_FILE.explain_error(&error));
         }
     }
 

@@ -43,6 +43,7 @@ impl ReplicaComparison {
         &self,
         request: v1::CompareReplicasRequest,
     ) -> Result<v1::CompareReplicasResponse, Status> {
+        self.replicas.check_initialized()?;
         request.shards.iter().try_for_each(|shard| self.replicas.check_own_shard(*shard))?;
         let selected =
             if request.shards.is_empty() { self.replicas.own_shards() } else { request.shards };

@@ -30,6 +30,10 @@ use tonic::Status;
 use super::backup_schedule::explain_overdue_backup;
 use crate::limits;
 
+/// What to do about a node that still runs after its removal.
+pub(crate) const REMOVED_NODE_REMEDY: &str =
+    "Stop it, and take its address out of load balancers and of each `store` setting.";
+
 /// Returns the dates of the certificate that a port serves now.
 type CertificateSource = Box<dyn Fn() -> Option<CertificateDates> + Send + Sync>;
 
@@ -210,12 +214,18 @@ impl NodeStatuses {
             has_messenger: self.replicas.read_meta(|meta| meta.gateways().next().is_some()),
             catch_ups: list_catch_ups(&self.replicas),
             replacements: self.replacements.lock().clone(),
+            is_removed: self.peers.is_removed(),
         }
     }
 
     /// Returns the problems on this node that need an operator's attention, each with a name and a
     /// text.
     pub fn alarms(&self) -> Vec<(&'static str, String)> {
+        if self.peers.is_removed() {
+            // All other alarms would describe a cluster that this node no longer sees.
+            let text = format!("this node was removed from its cluster. {REMOVED_NODE_REMEDY}");
+            return vec![(alarm::REFUSED, text)];
+        }
         let mut alarms = self.peers.alarms();
         alarms.extend(self.replicas.raft().health().iter().filter_map(describe_alarm));
         alarms.extend(self.replicas.explain_idle_cell().map(|text| (alarm::CELL, text)));

@@ -162,7 +162,8 @@ impl MoveSteps {
         request: v1::TransferLeaderRequest,
     ) -> Result<v1::TransferLeaderResponse, Status> {
         let group = self.replicas.shard_replica(request.shard);
-        let group = group.ok_or_else(|| errors::unknown_shard(request.shard))?;
+        // The caller has checked that the shard exists.
+        let group = group.ok_or_else(|| errors::no_leader(request.shard))?;
         let mark_id = compute_mark_id(&self.replicas, request.request_id, &request);
         if mark_id.is_some_and(|id| group.shard().marked_status(id).is_some()) {
             return Ok(v1::TransferLeaderResponse {});

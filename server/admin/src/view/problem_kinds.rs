@@ -99,6 +99,8 @@ problem_kinds! {
     HALF_OF_MESSENGER: Refusal, None;
     /// The asked node does not belong to a cluster yet.
     NO_CLUSTER: NotMember, Some("SwitchboardNotReady");
+    /// The asked node was removed from its cluster.
+    REMOVED_NODE: NotMember, Some("SwitchboardNotReady");
     /// A node does not answer.
     SILENT_NODE: Failure, Some("SwitchboardNodeDown");
     /// The meta group has a majority, but no leader.
@@ -116,6 +118,8 @@ problem_kinds! {
     /// The cluster has had gateways or messages, but neither a gateway nor a chat process is
     /// registered. The store cannot tell whether clients still need them.
     NO_MESSENGER: Warning, Some("SwitchboardProcessDown");
+    /// An address in `--store` leads to another cluster, or to a removed node.
+    WRONG_ADDRESS: Warning, None;
     /// A node is drained, and can be removed.
     DRAINED_NODE: Notice, None;
     /// A node has no replicas.

@@ -19,7 +19,10 @@ use super::{
     node::NodeView,
     problem_kinds::{self as kinds, Impact, ProblemKind, Severity},
 };
-use crate::limits::{LAG_ATTENTION_ENTRIES, REPLICAS_PER_SHARD};
+use crate::{
+    inspection::status::REMOVED_NODE_REMEDY,
+    limits::{LAG_ATTENTION_ENTRIES, REPLICAS_PER_SHARD},
+};
 
 /// Field names are JSON keys.
 #[derive(Debug, Serialize)]
@@ -49,6 +52,14 @@ pub enum RemedyAction {
 }
 
 impl ClusterProblem {
+    /// A problem of the addresses that a command was given. `alarm` contains its remedy.
+    #[must_use]
+    pub fn of_addresses(alarm: &str) -> Self {
+        let problem = "`--store` has a wrong address".to_owned();
+        let item = kinds::WRONG_ADDRESS.item(problem, alarm, "monitor.md#alarms");
+        Self { line: format!("--store: {alarm}"), ..item }
+    }
+
     /// `section` is a page in `docs/operations/`, with the anchor of a heading.
     fn new(impact: Impact, problem: String, remedy: String, section: &str) -> Self {
         Self {
@@ -73,6 +84,14 @@ impl ProblemKind {
 /// Returns the most urgent first.
 #[must_use]
 pub fn find_problems(view: &ClusterView) -> Vec<ClusterProblem> {
+    // To a removed node, all members seem to have failed.
+    if view.nodes.iter().all(|node| node.report.is_removed || !node.reachable)
+        && let Some(removed) = view.nodes.iter().find(|node| node.report.is_removed)
+    {
+        let problem = format!("Node {} was removed from its cluster", removed.node);
+        let section = "resize.md#drain-and-remove-a-node";
+        return vec![kinds::REMOVED_NODE.item(problem, REMOVED_NODE_REMEDY, section)];
+    }
     if view.shards.is_empty() && view.split.shards == 0 {
         let problem = "This node does not belong to a cluster yet".to_owned();
         let remedy = "Create one with `switchboard cluster init`, or add this node to one with \

@@ -89,6 +89,8 @@ pub struct PeerNodes {
     /// The streams that other nodes keep open to this one.
     pub(crate) inbound: Arc<InboundStreams>,
     is_unreachable: AtomicBool,
+    /// Cancelled once this node knows that it was removed from its cluster.
+    removal: CancellationToken,
     /// The lock is held for one access.
     refused_callers: Mutex<RefusedCallers>,
     pub(crate) own_cluster: OwnClusterSource,
@@ -141,6 +143,7 @@ impl PeerNodes {
             membership_invalidated: Notify::new(),
             inbound: Arc::default(),
             is_unreachable: AtomicBool::new(false),
+            removal: CancellationToken::new(),
             refused_callers: Mutex::default(),
             own_cluster: OwnClusterSource::default(),
             saving: tokio::sync::Mutex::default(),
@@ -155,6 +158,20 @@ impl PeerNodes {
     /// The cluster that this node belongs to, if any.
     pub fn membership(&self) -> Option<Arc<Membership>> {
         self.table.read().membership.clone()
+    }
+
+    /// Whether this node knows that it was removed from its cluster. It gets no entries any more, so it
+    /// learns this from the refusal of a member.
+    pub fn is_removed(&self) -> bool {
+        self.removal.is_cancelled()
+    }
+
+    pub fn mark_removed(&self) {
+        self.removal.cancel();
+    }
+
+    pub async fn wait_for_removal(&self) {
+        self.removal.cancelled().await;
     }
 
     /// Whether the cluster has no other nodes.
@@ -239,6 +256,7 @@ impl PeerNodes {
                     hello,
                     own_cluster: self.own_cluster.clone(),
                     credentials: self.credentials.clone(),
+                    removal: self.removal.clone(),
                 };
                 let tasks = self.tasks.until(&stop);
                 let mut urgent = target.clone();

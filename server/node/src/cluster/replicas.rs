@@ -66,12 +66,21 @@ impl Replicas {
         self.meta().shard().last_position().generation() > 0
     }
 
+    /// `None` until this node belongs to a cluster.
+    pub fn cluster_id(&self) -> Option<[u8; 16]> {
+        match self.peers.membership() {
+            Some(membership) => Some(membership.cluster_id),
+            None => Some(self.read_meta(MetaState::cluster)?.cluster_id),
+        }
+    }
+
+    pub(crate) fn is_removed(&self) -> bool {
+        self.peers.is_removed()
+    }
+
     fn describe_own_cluster(&self) -> Option<OwnCluster> {
+        let id = self.cluster_id()?;
         let membership = self.peers.membership();
-        let id = match &membership {
-            Some(membership) => membership.cluster_id,
-            None => self.read_meta(MetaState::cluster)?.cluster_id,
-        };
         let member = membership.as_ref().and_then(|membership| membership.member(self.node_id()));
         let last_write_ms =
             |group: &Arc<Group>| group.shard().calendar().to_unix_ms(group.shard().log_time_ms());
@@ -402,6 +411,7 @@ impl Replicas {
 
     /// Fails if the shard does not exist or belongs to another cell.
     pub fn check_own_shard(&self, shard: u32) -> Result<(), Status> {
+        self.check_initialized()?;
         self.read_meta(|meta| {
             if shard >= meta.shards() {
                 Err(errors::unknown_shard(shard))

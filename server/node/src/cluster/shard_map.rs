@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::{leaders::Leaders, replicas::Replicas};
 use crate::{
-    limits,
+    hex, limits,
     responses::{StreamSender, end_with_error, end_with_shutdown_error},
 };
 
@@ -47,7 +47,11 @@ impl ShardMap {
             replica_node_ids: self.leaders.replicas_of(shard),
         });
         let placement = placement.collect();
-        self.replicas.read_meta(|meta| v1::ShardMapResponse {
+        let cluster_id = self.replicas.cluster_id().map(|id| hex(&id)).unwrap_or_default();
+        let mut map = self.replicas.read_meta(|meta| v1::ShardMapResponse {
+            cluster_id,
+            system_id: meta.cells().map(|cells| hex(&cells.id)).unwrap_or_default(),
+            is_removed: self.replicas.is_removed(),
             other_cells: meta.cells().map(list_routes).unwrap_or_default(),
             placement_version: meta.placement().version(),
             // For a moment after a doubling, the table has fewer shards than the meta state.
@@ -55,7 +59,11 @@ impl ShardMap {
             nodes: node_infos(meta),
             format_active: meta.format(),
             placement,
-        })
+        });
+        if map.is_removed {
+            map.nodes.retain(|node| node.node_id != self.replicas.node_id());
+        }
+        map
     }
 
     /// A leader without a majority does not name itself, because the others elect its successor.

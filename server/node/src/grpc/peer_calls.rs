@@ -263,6 +263,12 @@ pub fn check_peer(
     let disk_id = replicas.raft().disk_id();
     let active_format = replicas.active_format();
     check_hello(&hello, membership.as_deref(), node_id, disk_id, active_format).map_err(|error| {
+        if let HandshakeError::NotMember { node } = error
+            && replicas.read_meta(|meta| meta.placement().role(node).state == NodeState::Removed)
+        {
+            let error = HandshakeError::Removed { node };
+            return errors::from_handshake_error(error.reason(), &error);
+        }
         // The membership of one of the two nodes may be outdated.
         peers.invalidate_membership();
         let is_meant = membership.is_none() && hello.to_node_id == node_id;

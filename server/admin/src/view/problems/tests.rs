@@ -75,6 +75,15 @@ fn an_election_differs_from_a_lost_majority() {
 }
 
 #[test]
+fn a_removed_node_reports_its_removal_and_no_loss_of_the_members() {
+    let mut view = ClusterView::for_test(3);
+    view.lose_node(2);
+    view.lose_node(3);
+    view.nodes[0].report.is_removed = true;
+    assert_eq!(problems(&view), ["Critical: Node 1 was removed from its cluster"]);
+}
+
+#[test]
 fn the_most_urgent_comes_first() {
     let mut view = ClusterView::for_test(3);
     view.nodes.iter_mut().for_each(|node| node.report.format_newest = 1);

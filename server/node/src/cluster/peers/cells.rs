@@ -142,6 +142,7 @@ impl PeerNodes {
             hello,
             own_cluster: self.own_cluster.clone(),
             credentials: self.credentials.clone(),
+            removal: self.removal.clone(),
         }
     }
 

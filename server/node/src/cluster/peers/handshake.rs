@@ -26,6 +26,8 @@ pub enum HandshakeError {
     OtherNode { own: NodeId, called: NodeId },
     #[error("node {node} is not a member of this cluster")]
     NotMember { node: NodeId },
+    #[error("node {node} was removed from this cluster")]
+    Removed { node: NodeId },
     #[error(
         "node {node} reads format {formats}, but the cluster writes format {active}: upgrade node \
          {node} first"
@@ -53,6 +55,7 @@ impl HandshakeError {
             Self::OtherCluster => reasons::OTHER_CLUSTER,
             Self::OtherNode { .. } => reasons::OTHER_NODE,
             Self::NotMember { .. } => reasons::NOT_MEMBER,
+            Self::Removed { .. } => reasons::NODE_REMOVED,
             Self::Format { .. } => reasons::FORMAT_NOT_READ,
             Self::OtherDisk { .. } => reasons::OTHER_DISK,
         }

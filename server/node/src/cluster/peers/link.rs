@@ -55,6 +55,8 @@ pub(super) struct PeerTarget {
     pub(super) hello: PeerHello,
     pub(super) own_cluster: OwnClusterSource,
     pub(super) credentials: Credentials,
+    /// Cancelled when the peer answers that this node was removed.
+    pub(super) removal: CancellationToken,
 }
 
 impl PeerTarget {
@@ -184,6 +186,10 @@ async fn keep_connected(
             Err(status) => status,
         };
         fail_all(source);
+        if end.get_details_error_info().is_some_and(|info| info.reason == reasons::NODE_REMOVED) {
+            // A removal is permanent, so the peer would refuse every further call.
+            return target.removal.cancel();
+        }
         let is_refused = end.code() == tonic::Code::FailedPrecondition;
         early_refusals = if is_refused && is_unannounced(&end) { early_refusals + 1 } else { 0 };
         if is_refused && !(1..=UNANNOUNCED_REFUSALS_MAX).contains(&early_refusals) {
@@ -325,6 +331,7 @@ mod tests {
             hello: PeerHello::default(),
             own_cluster: OwnClusterSource::default(),
             credentials: Credentials::default(),
+            removal: CancellationToken::new(),
         };
         let link = PeerLink::start(target, &BackgroundTasks::default().until(&stop));
         let call = || peer_call::Call::Raft(RaftCall { group: 1, request: vec![0; 9].into() });
