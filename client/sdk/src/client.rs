@@ -25,7 +25,7 @@ use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::DropGuard;
 
 use crate::{
-    Alarms, ClientOptions, Error, core::ClientCore, error, retries::RetryPolicy,
+    AddressReport, Alarms, ClientOptions, Error, core::ClientCore, error, retries::RetryPolicy,
     value_backend::RemoteBackend, watch::GatewayWatches,
 };
 
@@ -37,6 +37,10 @@ pub use self::sessions::LocatedUsers;
 /// Each request goes to the leader of the user's shard. The client watches the shard map to know
 /// the leaders, connects when a connection is needed, and reconnects after a failure. It avoids a
 /// node that has failed until the node answers a probe. Meanwhile other nodes forward the requests.
+///
+/// The client keeps to the cluster of most addresses that answer at its start. An address of another
+/// cluster gets no calls, and raises the alarm `foreign_cluster`. The client changes its cluster only if
+/// no node of the old one answers, and one of their addresses shows a new id, as after a restore.
 ///
 /// A batch has at most 1,024 items, and each item has its own result: `OVERLOADED` means that the
 /// item was not executed, and `UNAVAILABLE` means that the outcome is unknown.
@@ -100,24 +104,49 @@ impl Client {
     /// Outside a tokio runtime.
     pub fn connect(addresses: &[String], options: ClientOptions) -> Result<Self, Error> {
         validate::at_most("addresses", addresses.len(), crate::limits::SEEDS_MAX)?;
-        let core = ClientCore::start(addresses, options)?;
+        ClientCore::start(addresses, options).map(Self::from_core)
+    }
+
+    /// Creates a client with connections of its own on the current runtime. It always uses the same
+    /// cluster as this client, and stops with it.
+    #[doc(hidden)]
+    pub fn connect_sibling(&self) -> Result<Self, Error> {
+        self.core.start_sibling().map(Self::from_core)
+    }
+
+    fn from_core(core: Arc<ClientCore>) -> Self {
         let stop = Arc::new(core.stop.clone().drop_guard());
         let watches = Arc::new(GatewayWatches::new(core.clone()));
         let backend = RemoteBackend { core: core.clone(), _stop: stop.clone() };
-        Ok(Self { core, watches, values: AsyncValues::new(Arc::new(backend)), _stop: stop })
+        Self { core, watches, values: AsyncValues::new(Arc::new(backend)), _stop: stop }
     }
 
     /// Waits until a node has sent the shard map.
+    ///
+    /// # Errors
+    /// `Rejected` if the addresses belong to several clusters, and none of these has most of them.
     pub async fn ready(&self, wait_max: Duration) -> Result<(), Error> {
         let mut shard_map = self.core.shard_map();
-        match timeout(wait_max, shard_map.wait_for(Option::is_some)).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) | Err(_) => Err(Error::Retryable {
+        let arrival = async { shard_map.wait_for(Option::is_some).await.is_ok() };
+        let has_map = tokio::select! {
+            biased;
+            tie = self.core.guard.wait_for_tie() => return Err(tie),
+            has_map = timeout(wait_max, arrival) => has_map,
+        };
+        match has_map {
+            Ok(true) => Ok(()),
+            Ok(false) | Err(_) => Err(Error::Retryable {
                 reason: error::NO_CONNECTION.to_owned(),
                 retry_after: self.core.options.backoff_max,
                 message: format!("no store node answered within {wait_max:?}"),
             }),
         }
+    }
+
+    /// Asks each address that the client was given what it leads to. Call [`Self::ready`] first.
+    #[doc(hidden)]
+    pub async fn check_addresses(&self, wait_max: Duration) -> AddressReport {
+        self.core.guard.report_on_seeds(wait_max).await
     }
 
     /// Asks a node for the shard map. See `ClusterService.ShardMap`.

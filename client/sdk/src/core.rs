@@ -26,9 +26,12 @@ use self::shard_map::ShardMapWatcher;
 pub(crate) use self::{
     attempt::CallTarget,
     outgoing_call::{AnyResponse, OutgoingCall, UnaryMethod},
+    shard_map::lists_address,
 };
 use crate::{
-    Alarms, ClientOptions, Error, Lane, PerLane, error,
+    Alarms, ClientOptions, Error, Lane, PerLane,
+    cluster_guard::ClusterGuard,
+    error,
     limits::{ATTEMPT_MIN, ATTEMPTS_PER_DEADLINE},
     nodes::{NodeClient, ShardRoutes},
     observed_health::ObservedHealth,
@@ -50,6 +53,7 @@ pub(crate) struct ClientCore {
     /// A copy of `routes.has_other_cells()`, which is cheaper to read.
     pub(crate) has_other_cells: AtomicBool,
     pub(crate) alarms: Alarms,
+    pub(crate) guard: Arc<ClusterGuard>,
     pub(crate) request_ids: RequestIdPool,
     /// The nodes whose addresses the client was given.
     seeds: Vec<Arc<NodeClient>>,
@@ -64,13 +68,36 @@ impl ClientCore {
     pub(crate) fn start(addresses: &[String], options: ClientOptions) -> Result<Arc<Self>, Error> {
         let node_stop = options.own_node.as_ref().map(|node| node.stop.child_token());
         let stop = node_stop.unwrap_or_default();
+        let alarms = Alarms::of_tasks(options.tasks.clone());
+        let guard = ClusterGuard::new(addresses, &options, &alarms);
+        let core = Self::start_with_guard(addresses, options, guard.clone(), alarms, stop.clone())?;
+        let tasks = core.options.tasks.until(&stop);
+        tasks.start_borrowing("cluster_surveys", guard, |it| Box::pin(it.keep_surveying()));
+        Ok(core)
+    }
+
+    /// Starts a core that shares the cluster and the alarms of this one, and stops with it.
+    pub(crate) fn start_sibling(&self) -> Result<Arc<Self>, Error> {
+        let addresses = Vec::from_iter(self.seeds.iter().map(|it| it.health.address().to_owned()));
+        let options = self.options.clone();
+        let stop = self.stop.child_token();
+        Self::start_with_guard(&addresses, options, self.guard.clone(), self.alarms.clone(), stop)
+    }
+
+    fn start_with_guard(
+        addresses: &[String],
+        options: ClientOptions,
+        guard: Arc<ClusterGuard>,
+        alarms: Alarms,
+        stop: CancellationToken,
+    ) -> Result<Arc<Self>, Error> {
         let refresh = Arc::new(Notify::new());
         let mut nodes = HashMap::new();
         let mut seeds: Vec<Arc<NodeClient>> = Vec::new();
         for address in addresses {
             if !nodes.contains_key(address) {
                 let health = ObservedHealth::new(address.clone(), refresh.clone());
-                let node = Arc::new(NodeClient::new(health, Lane::HOME, &options, &stop)?);
+                let node = Arc::new(NodeClient::new(health, Lane::HOME, &options, &guard, &stop)?);
                 nodes.insert(address.clone(), node.clone());
                 seeds.push(node);
             }
@@ -88,7 +115,8 @@ impl ClientCore {
             gateway_tasks: TaskTracker::new(),
             retry_budgets: PerLane::new(|_| RetryBudget::new()),
             has_other_cells: AtomicBool::new(false),
-            alarms: Alarms::of_tasks(tasks.clone()),
+            alarms,
+            guard,
             request_ids: RequestIdPool::default(),
             routes: ArcSwap::from_pointee(ShardRoutes::without_shard_map(seeds.clone())),
             seeds,

@@ -146,6 +146,10 @@ pub(crate) fn runtime_ended() -> Error {
     Error::rejected("RUNTIME_ENDED", "the runtime of this client has ended: connect again")
 }
 
+pub(crate) fn several_clusters(explanation: &str) -> Error {
+    Error::rejected(reasons::SEVERAL_CLUSTERS, explanation)
+}
+
 /// An error for a call to a node that accepts no connection.
 pub(crate) fn no_connection(address: &str, status: &Status) -> Error {
     let message = format!("cannot connect to the node at {address}: {}", status.message());

@@ -20,6 +20,7 @@
 //! - The items of one call for one shard are stored in their order.
 //! - Requests for different cells share no batch, connection, queue or retry budget ([`Lane`]).
 //! - After a failure, a node gets no calls until it answers a probe, unless all nodes have failed.
+//! - A client keeps to one cluster, even if its addresses lead to several.
 //! - A lease is counted from a time before its renewal was sent.
 
 #![forbid(unsafe_code)]
@@ -27,6 +28,7 @@
 mod alarms;
 mod batch;
 mod client;
+mod cluster_guard;
 mod core;
 mod error;
 mod holding;
@@ -48,6 +50,8 @@ mod watch;
 pub use alarms::Alarms;
 pub use batch::LocatedView;
 pub use client::{Client, LocatedUsers};
+#[doc(hidden)]
+pub use cluster_guard::AddressReport;
 pub use error::Error;
 pub use lane::{Lane, PerLane};
 pub use options::ClientOptions;

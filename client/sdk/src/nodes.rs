@@ -43,6 +43,7 @@ pub(crate) use self::{
 };
 use crate::{
     ClientOptions, Error, Lane,
+    cluster_guard::ClusterGuard,
     observed_health::ObservedHealth,
     queue::{DriverOptions, EnqueueCall, ItemQueue, LocateCall, StreamQueue, StreamedCall as _},
 };
@@ -138,9 +139,11 @@ impl NodeClient {
         health: ObservedHealth,
         lane: Lane,
         options: &ClientOptions,
+        guard: &Arc<ClusterGuard>,
         stop: &CancellationToken,
     ) -> Result<Self, Error> {
-        let endpoint = build_endpoint(health.address(), options)?;
+        let check = guard.guard_connections(health.address());
+        let endpoint = build_endpoint(health.address(), options)?.checked_by(check);
         let stop = stop.child_token();
         let health = Arc::new(health);
         let streams = Arc::new(SharedConnection::new(endpoint.clone()));
@@ -228,7 +231,7 @@ fn start_probes(
     options.tasks.until(stop).start("node_probes", (health, connection), probe);
 }
 
-fn build_endpoint(address: &str, options: &ClientOptions) -> Result<Endpoint, Error> {
+pub(crate) fn build_endpoint(address: &str, options: &ClientOptions) -> Result<Endpoint, Error> {
     let pipe = options.own_node.as_ref().map(|node| node.pipe.clone());
     let address = if pipe.is_some() { PIPE_AUTHORITY } else { address };
     let invalid =

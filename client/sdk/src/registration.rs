@@ -16,6 +16,7 @@
 //!   because it is counted from a time before the renewal was sent.
 //! - If two processes have the same name, the process that was replaced registers under [another
 //!   name](ProcessName). So they do not end each other's incarnations again and again.
+//! - After each brief incarnation, the process waits longer before it registers again.
 //! - A fenced incarnation is never used again, because its sessions may belong to connections that
 //!   were closed.
 
@@ -29,8 +30,8 @@ use switchboard_api::{
     alarm,
     limits::NAME_BYTES_MAX,
     v1::{
-        DeregisterRequest, RegisterRequest, ShardMapRequest, ShardMapResponse,
-        methods::GatewayService, register_request::Kind,
+        DeregisterRequest, RegisterRequest, ShardMapResponse, methods::GatewayService,
+        register_request::Kind,
     },
     validate,
 };
@@ -42,7 +43,12 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use self::task::RegistrationTask;
-use crate::{Client, Error, core::ClientCore, nodes::NodeClient, retries::RetryPolicy};
+use crate::{
+    Client, Error,
+    core::{ClientCore, lists_address},
+    nodes::NodeClient,
+    retries::RetryPolicy,
+};
 
 /// A deregistration delays the shutdown of the process, so it may take at most this long. If it
 /// fails, the lease expires later.
@@ -232,18 +238,19 @@ async fn find_seed_fault(
     map: &ShardMapResponse,
 ) -> Option<String> {
     let address = seed.health.address();
-    let is_listed = |map: &ShardMapResponse| map.nodes.iter().any(|node| node.address == address);
-    if is_listed(map) {
+    if lists_address(map, address) {
         return None;
     }
-    let mut cluster = seed.cluster();
-    let asking = cluster.shard_map(ShardMapRequest {});
-    match timeout(core.options.connect_timeout, asking).await {
-        // A removed node still lists itself as a member, but the other nodes do not list it.
-        Ok(Ok(answer)) if is_listed(answer.get_ref()) => {
-            Some(format!("{address}, a node that was removed from the cluster"))
+    match timeout(core.options.connect_timeout, core.guard.ask_for_map(address)).await {
+        Ok(Ok(answer)) => {
+            core.guard.record_map(address, &answer);
+            // A removed node of release 0.7.0 sends no id, and still lists itself as a member.
+            let is_old_and_removed =
+                answer.cluster_id.is_empty() && lists_address(&answer, address);
+            let is_removed = answer.is_removed || is_old_and_removed;
+            (is_removed && !core.guard.is_foreign(address))
+                .then(|| format!("{address}, a node that was removed from the cluster"))
         }
-        Ok(Ok(_)) => None,
         Ok(Err(_)) | Err(_) => {
             Some(format!("{address}, which does not answer and is not a node of the cluster"))
         }

@@ -2,6 +2,7 @@
 
 use std::{
     error::Error,
+    fmt,
     future::ready,
     io,
     sync::{Arc, OnceLock},
@@ -18,6 +19,26 @@ type BoxError = Box<dyn Error + Send + Sync>;
 /// The message of a channel's first failed connect.
 pub(crate) type ConnectFailure = Arc<OnceLock<String>>;
 
+/// Decides whether a new connection may be used. A refusal counts as a failed connect.
+#[derive(Clone)]
+#[doc(hidden)]
+pub struct ConnectionCheck(Arc<dyn Fn() -> PendingCheck + Send + Sync>);
+
+type PendingCheck = BoxFuture<'static, Result<(), String>>;
+
+impl ConnectionCheck {
+    /// `check` fails with the reason for a refusal.
+    pub fn new(check: impl Fn() -> PendingCheck + Send + Sync + 'static) -> Self {
+        Self(Arc::new(check))
+    }
+}
+
+impl fmt::Debug for ConnectionCheck {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ConnectionCheck").finish_non_exhaustive()
+    }
+}
+
 /// One time limit covers the name lookup, TCP and TLS. tonic's own limit does not cover the lookup,
 /// and with TLS its error does not show that nothing was sent.
 pub(crate) struct TimedConnector<C> {
@@ -25,6 +46,8 @@ pub(crate) struct TimedConnector<C> {
     pub(crate) time_max: Duration,
     /// If `Some`, the first failure is final: every later connect fails at once.
     pub(crate) failure: Option<ConnectFailure>,
+    /// Has a time limit of its own.
+    pub(crate) check: Option<ConnectionCheck>,
 }
 
 impl<C> Service<Uri> for TimedConnector<C>
@@ -45,20 +68,35 @@ where
             return Box::pin(ready(Err(message.as_str().into())));
         }
         let time_max = self.time_max;
-        let connecting = self.inner.call(uri);
+        let opening = self.inner.call(uri);
+        let check = self.check.clone();
+        let connecting = async move {
+            let connection = connect_within(time_max, opening).await?;
+            // The check comes second, so that a process which starts in between is checked too.
+            if let Some(ConnectionCheck(check)) = check {
+                connect_within(time_max, check()).await?;
+            }
+            Ok::<_, BoxError>(connection)
+        };
         Box::pin(async move {
-            let error: BoxError = match timeout(time_max, connecting).await {
-                Ok(Ok(connection)) => return Ok(connection),
-                Ok(Err(error)) => error.into(),
-                Err(_) => {
-                    let message = format!("not connected within {time_max:?}");
-                    io::Error::new(io::ErrorKind::TimedOut, message).into()
-                }
-            };
-            if let Some(failure) = failure {
+            let connected = connecting.await;
+            if let (Err(error), Some(failure)) = (&connected, failure) {
                 failure.get_or_init(|| error.to_string());
             }
-            Err(error)
+            connected
         })
+    }
+}
+
+async fn connect_within<T, E: Into<BoxError>>(
+    time_max: Duration,
+    step: impl Future<Output = Result<T, E>>,
+) -> Result<T, BoxError> {
+    match timeout(time_max, step).await {
+        Ok(result) => result.map_err(Into::into),
+        Err(_) => {
+            let message = format!("not connected within {time_max:?}");
+            Err(io::Error::new(io::ErrorKind::TimedOut, message).into())
+        }
     }
 }

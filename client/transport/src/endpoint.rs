@@ -20,7 +20,7 @@ use tonic::{
 
 use crate::{
     Credentials,
-    connector::{ConnectFailure, TimedConnector},
+    connector::{ConnectFailure, ConnectionCheck, TimedConnector},
 };
 
 /// Maximum number of bytes that wait in each direction of a pipe.
@@ -46,6 +46,7 @@ pub struct Endpoint {
     connect_timeout: Duration,
     credentials: Credentials,
     pipe: Option<PipeConnector>,
+    check: Option<ConnectionCheck>,
 }
 
 /// The endpoint of the process at `address`, which is `host:port`.
@@ -62,7 +63,8 @@ pub fn endpoint(
         .http2_keep_alive_interval(keep_alive.interval)
         .keep_alive_timeout(keep_alive.timeout)
         .keep_alive_while_idle(true);
-    Ok(Endpoint { endpoint, connect_timeout, credentials: credentials.clone(), pipe: None })
+    let credentials = credentials.clone();
+    Ok(Endpoint { endpoint, connect_timeout, credentials, pipe: None, check: None })
 }
 
 impl Endpoint {
@@ -81,6 +83,13 @@ impl Endpoint {
     #[must_use]
     pub fn through_pipe(self, pipe: Option<PipeConnector>) -> Self {
         Self { pipe, ..self }
+    }
+
+    /// Makes each new connection pass `check` before its first call.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn checked_by(self, check: ConnectionCheck) -> Self {
+        Self { check: Some(check), ..self }
     }
 
     /// Sets how long a call may take. Default: no limit.
@@ -138,7 +147,7 @@ impl Endpoint {
     }
 
     fn limit_time<C>(&self, inner: C, failure: Option<ConnectFailure>) -> TimedConnector<C> {
-        TimedConnector { inner, time_max: self.connect_timeout, failure }
+        TimedConnector { inner, time_max: self.connect_timeout, failure, check: self.check.clone() }
     }
 }
 

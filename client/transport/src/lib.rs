@@ -29,6 +29,8 @@ mod shared_connection;
 mod streams;
 mod text_file;
 
+#[doc(hidden)]
+pub use connector::ConnectionCheck;
 pub use credentials::{
     CertificateFileError, Credentials, TLS_READ_BUFFER_BYTES, is_certificate_expired,
     prefer_fast_curves, read_key_pair,

@@ -278,7 +278,7 @@ pub(crate) mod tests {
         let store = TcpListener::bind("127.0.0.1:0").unwrap();
         let addresses = vec![store.local_addr().unwrap().to_string()];
         let client = Client::connect(&addresses, ClientOptions::default()).unwrap();
-        let batch_client = BatchClient::connect(&addresses, ClientOptions::default()).unwrap();
+        let batch_client = BatchClient::connect(&client).unwrap();
         let config = GatewayConfig { store: addresses, ..GatewayConfig::default() };
         let tokens = Arc::new(TokenChecker::new(&config, TokenVerifier::accept_any()).unwrap());
         let (_, lease) = watch::channel(Lease {

@@ -144,7 +144,7 @@ fn launch(
     let options = ClientOptions::default()
         .with_credentials(accepted.credentials.clone())
         .with_in_process_network(local.clone());
-    let client = Client::connect(&config.store, options.clone())?;
+    let client = Client::connect(&config.store, options)?;
     let shutdown = Shutdown::with_alarm_of(client.background_tasks());
     let stop = CancellationToken::new();
     // Ends the tasks if a later step fails.
@@ -171,7 +171,7 @@ fn launch(
     let local_streams = local.listen(&advertise);
     let registration = Registration::start(client.clone(), &name, &advertise, Kind::Gateway, load)?;
     let lease = registration.lease();
-    let batch_client = BatchClient::connect(&config.store, options)?;
+    let batch_client = BatchClient::connect(&client)?;
     let gateway = Gateway::start(
         config,
         (&client, batch_client),

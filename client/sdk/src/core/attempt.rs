@@ -124,10 +124,12 @@ impl RoutedCall<'_> {
         started: Instant,
     ) -> FailedAttempt {
         let health = &node.health;
-        let mut failure = if was_never_sent(status) {
-            FailedAttempt::new(FailureKind::NotSent, error::no_connection(health.address(), status))
-        } else {
+        let mut failure = if !was_never_sent(status) {
             FailedAttempt::from(error::from_status(status))
+        } else if let Some(tie) = self.core.guard.find_tie() {
+            FailedAttempt::from(tie)
+        } else {
+            FailedAttempt::new(FailureKind::NotSent, error::no_connection(health.address(), status))
         };
         if failure.error.is_rejected() {
             return failure;

@@ -64,11 +64,16 @@ impl ShardMapWatcher {
             return Err(Status::deadline_exceeded("no answer to WatchShardMap"));
         };
         let mut stream = opened?.into_inner();
+        let mut choice_changes = self.core.guard.watch_choice();
         let mut has_received = false;
         loop {
             let message = tokio::select! {
                 message = stream.message() => message?,
                 () = self.core.refresh.notified(), if has_received => return Ok(true),
+                Ok(()) = choice_changes.changed(), if has_received => {
+                    self.route_by_latest_map(node);
+                    continue;
+                }
             };
             let Some(response) = message else { return Ok(has_received) };
             let Some(map) = response.map else { continue };
@@ -77,29 +82,70 @@ impl ShardMapWatcher {
             if map.shards == 0 && self.core.seeds.len() > 1 {
                 return Ok(has_received);
             }
+            if let Err(reason) = self.core.guard.check_map(node.health.address(), &map).await {
+                debug!(node = node.health.address(), reason, "shard map refused");
+                node.health.avoid();
+                return Ok(false);
+            }
+            if map.is_removed {
+                self.leave_removed_node(&map, node);
+                return Ok(false);
+            }
             if !has_received {
                 node.health.mark_reachable();
             }
             has_received = true;
+            if self.adopt(&map, node) {
+                self.core.shard_map.send_replace(Some(map));
+            }
+        }
+    }
+
+    /// The outdated map of a removed node serves only to find the first member.
+    fn leave_removed_node(&mut self, map: &ShardMapResponse, node: &NodeClient) {
+        node.health.avoid();
+        if self.core.shard_map.borrow().is_some() {
+            self.route_by_latest_map(node);
+        } else {
             self.adopt(map, node);
         }
     }
 
-    fn adopt(&mut self, map: ShardMapResponse, source: &NodeClient) {
+    /// Builds the routes again, because other seeds may be skipped now.
+    fn route_by_latest_map(&mut self, source: &NodeClient) {
+        let latest = self.core.shard_map.borrow().clone();
+        if let Some(map) = latest {
+            self.route_by(&map, source);
+        }
+    }
+
+    /// Returns false if the map has no routes.
+    fn adopt(&mut self, map: &ShardMapResponse, source: &NodeClient) -> bool {
         if map.shards == 0 {
             // The node has not joined a cluster yet.
-            return;
+            return false;
         }
         if !map.shards.is_power_of_two() {
             warn!(shards = map.shards, "shard map ignored: shard count is not a power of two");
-            return;
+            return false;
         }
+        self.route_by(map, source);
+        let routes = self.core.routes();
+        let addresses = routes.nodes().iter().map(|node| node.health.address());
+        let members = addresses.filter(|address| lists_address(map, address));
+        self.core.guard.follow_map(map, members.map(str::to_owned).collect());
+        true
+    }
+
+    fn route_by(&mut self, map: &ShardMapResponse, source: &NodeClient) {
         let core = self.core.clone();
-        let mut routes =
-            ShardRoutes::new(&map, &core.seeds, |address| self.find_or_add_node(address));
-        routes.avoid_for_unknown_leaders(&map, source);
+        let is_skipped = |address: &str| core.guard.is_skipped(address);
+        let mut routes = ShardRoutes::new(map, &core.seeds, is_skipped, |address| {
+            self.find_or_add_node(address)
+        });
+        routes.avoid_for_unknown_leaders(map, source);
         self.nodes.retain(|address, _| {
-            map.nodes.iter().any(|info| info.address == *address)
+            lists_address(map, address)
                 || core.seeds.iter().any(|seed| seed.health.address() == address)
         });
         for route in &map.other_cells {
@@ -107,7 +153,6 @@ impl ShardMapWatcher {
         }
         core.has_other_cells.store(routes.has_other_cells(), Ordering::Relaxed);
         core.routes.store(Arc::new(routes));
-        core.shard_map.send_replace(Some(map));
     }
 
     /// Returns `None` for an invalid address. A client inside a node adds no other node.
@@ -120,7 +165,7 @@ impl ShardMapWatcher {
             return None;
         }
         let health = ObservedHealth::new(address.to_owned(), core.refresh.clone());
-        match NodeClient::new(health, Lane::HOME, &core.options, &core.stop) {
+        match NodeClient::new(health, Lane::HOME, &core.options, &core.guard, &core.stop) {
             Ok(node) => {
                 let node = Arc::new(node);
                 self.nodes.insert(address.to_owned(), node.clone());
@@ -132,6 +177,10 @@ impl ShardMapWatcher {
             }
         }
     }
+}
+
+pub(crate) fn lists_address(map: &ShardMapResponse, address: &str) -> bool {
+    map.nodes.iter().any(|node| node.address == address)
 }
 
 struct KnownCell {
@@ -159,7 +208,8 @@ impl KnownCells {
             }
             let health = ObservedHealth::in_other_lane(&home_node.health);
             // This cannot fail, because the home lane has accepted the same address.
-            if let Ok(node) = NodeClient::new(health, lane, &core.options, &core.stop) {
+            if let Ok(node) = NodeClient::new(health, lane, &core.options, &core.guard, &core.stop)
+            {
                 nodes.push(Arc::new(node));
             }
         }

@@ -41,6 +41,7 @@ pub(super) async fn send_probe(connection: &SharedConnection, wait_max: Duration
     match timeout(wait_max, cluster.shard_map(ShardMapRequest {})).await {
         // The node has no cluster, as after the loss of its disk.
         Ok(Ok(map)) if map.get_ref().shards == 0 => Reachability::Troubled,
+        Ok(Ok(map)) if map.get_ref().is_removed => Reachability::Troubled,
         Ok(Ok(_)) => Reachability::Available,
         Ok(Err(status)) => Reachability::shown_by(&status),
         Err(_) => Reachability::Unreachable,

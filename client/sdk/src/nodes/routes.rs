@@ -50,10 +50,11 @@ impl ShardRoutes {
     }
 
     /// Builds routes from a shard map. `node_at` returns the client for an address, creating the
-    /// client if necessary.
+    /// client if necessary. Seeds for which `is_skipped` is true are used only if there is no other node.
     pub(crate) fn new(
         map: &ShardMapResponse,
         seeds: &[Arc<NodeClient>],
+        is_skipped: impl Fn(&str) -> bool,
         mut node_at: impl FnMut(&str) -> Option<Arc<NodeClient>>,
     ) -> Self {
         let mut nodes: Vec<Arc<NodeClient>> = Vec::new();
@@ -70,10 +71,13 @@ impl ShardRoutes {
                 nodes.push(node);
             }
         }
-        for seed in seeds {
+        for seed in seeds.iter().filter(|seed| !is_skipped(seed.health.address())) {
             if !nodes.iter().any(|node| node.health.address() == seed.health.address()) {
                 nodes.push(seed.clone());
             }
+        }
+        if nodes.is_empty() {
+            nodes = seeds.to_vec();
         }
         let shards = map.shards.max(1);
         let mut leaders: Vec<usize> =
@@ -276,12 +280,16 @@ pub(crate) mod test_routes {
     use tokio_util::sync::CancellationToken;
 
     use super::*;
-    use crate::{ClientOptions, observed_health::ObservedHealth};
+    use crate::{
+        Alarms, ClientOptions, cluster_guard::ClusterGuard, observed_health::ObservedHealth,
+    };
 
     pub(crate) fn node(address: &str) -> Arc<NodeClient> {
         let health = ObservedHealth::new(address.to_owned(), Arc::default());
         let stop = CancellationToken::new();
-        Arc::new(NodeClient::new(health, Lane::HOME, &ClientOptions::default(), &stop).unwrap())
+        let options = ClientOptions::default();
+        let guard = ClusterGuard::new(&[address.to_owned()], &options, &Alarms::default());
+        Arc::new(NodeClient::new(health, Lane::HOME, &options, &guard, &stop).unwrap())
     }
 
     /// Four shards on two nodes: node 7 leads the even shards, node 9 the odd ones.
@@ -289,8 +297,6 @@ pub(crate) mod test_routes {
         let info = |node_id, address: &str| NodeInfo { node_id, address: address.into() };
         let map = ShardMapResponse {
             placement_version: 1,
-            other_cells: Vec::new(),
-            format_active: 0,
             shards: 4,
             nodes: vec![info(7, "127.0.0.1:7"), info(9, "127.0.0.1:9")],
             placement: (0..4)
@@ -300,8 +306,9 @@ pub(crate) mod test_routes {
                     replica_node_ids: vec![7, 9],
                 })
                 .collect(),
+            ..ShardMapResponse::default()
         };
-        ShardRoutes::new(&map, std::slice::from_ref(seed), |address| Some(node(address)))
+        ShardRoutes::new(&map, std::slice::from_ref(seed), |_| false, |address| Some(node(address)))
     }
 }
 
@@ -360,7 +367,8 @@ mod tests {
         let info = NodeInfo { node_id: 1, address: "0.0.0.0:7400".to_owned() };
         let map = ShardMapResponse { shards: 1, nodes: vec![info], ..ShardMapResponse::default() };
         let seed = node("10.0.0.1:7400");
-        let routes = ShardRoutes::new(&map, &[seed], |address| panic!("connects to {address}"));
+        let routes =
+            ShardRoutes::new(&map, &[seed], |_| false, |address| panic!("connects to {address}"));
         assert!(routes.is_single());
         assert_eq!(routes.for_user(b"bob", 0).health.address(), "10.0.0.1:7400");
     }

@@ -32,6 +32,10 @@ use crate::{
 const KEEP_ALIVES_IN_FLIGHT_MAX: usize = 32;
 /// A process raises an alarm if it has tried to register for this long without success.
 const REGISTER_QUIET_MAX: Duration = Duration::from_secs(3);
+/// An incarnation that ends sooner is brief. Each registration is a write that all nodes apply.
+const BRIEF_INCARNATION_MAX: Duration = Duration::from_secs(5);
+/// The longest pause after a series of brief incarnations.
+const REGISTER_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// How far the clock of a process may differ from the store's without an alarm. Lease renewals are
 /// answered in less time than this, so a slow answer is not mistaken for a wrong clock.
 const CLOCK_DIFFERENCE_MS_MAX: u64 = 5_000;
@@ -50,9 +54,12 @@ impl RegistrationTask {
         let mut name = ProcessName::new(&self.request.name, &self.request.address);
         let mut was_replaced = false;
         let mut has_unanswered = false;
+        let mut backoff = Backoff::new(self.core.options.backoff_base, REGISTER_PAUSE_MAX);
         loop {
             let (registered, clock) = self.register(name.current(), &mut has_unanswered).await;
+            let registered_at = Instant::now();
             let end = self.renew(&registered, clock).await;
+            let was_brief = registered_at.elapsed() < BRIEF_INCARNATION_MAX;
             self.publish_lost_lease();
             let successor = match end {
                 IncarnationEnd::EndedByStore => self.find_successor(&registered).await,
@@ -68,6 +75,11 @@ impl RegistrationTask {
                 self.core.alarms.set(alarm::NAME, Some(alarm));
             }
             was_replaced = successor.is_some();
+            if was_brief {
+                sleep(backoff.next()).await;
+            } else {
+                backoff.reset();
+            }
         }
     }
 

@@ -22,7 +22,7 @@ fn device(user: impl Into<Bytes>) -> Option<DeviceRef> {
 }
 
 /// Message `n` from `from` to bob. The body contains `from` and `n`.
-fn item(from: &str, n: usize) -> Item {
+pub(crate) fn item(from: &str, n: usize) -> Item {
     let mut id = [0_u8; 16];
     id[..8].copy_from_slice(&(n as u64).to_be_bytes());
     Item {
@@ -386,7 +386,7 @@ async fn register_one_name_twice(addresses: [&str; 2]) {
 }
 
 /// Waits until the list of alarms fulfils the condition.
-async fn wait_for_alarms(client: &Client, condition: impl Fn(&[String]) -> bool) {
+pub(crate) async fn wait_for_alarms(client: &Client, condition: impl Fn(&[String]) -> bool) {
     let waiting = async {
         while !condition(&client.alarms().list()) {
             tokio::time::sleep(Duration::from_millis(20)).await;

@@ -2,6 +2,7 @@
 
 mod client;
 mod fake_store;
+mod one_cluster;
 mod presence;
 mod threads;
 mod unreachable_nodes;

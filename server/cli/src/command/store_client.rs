@@ -10,7 +10,7 @@ use switchboard_api::v1::{ItemStatus, ListMovesRequest, ShardMapRequest, StatusR
 use switchboard_output::format::format_with_causes;
 use switchboard_output::{CommandError, wait_and_explain};
 use switchboard_process::shared_settings::STORE_ADDRESS;
-use switchboard_sdk::{Client, ClientOptions, Credentials};
+use switchboard_sdk::{Client, ClientOptions, Credentials, Error};
 use switchboard_transport::{Endpoint, KeepAlive};
 use tonic::{Code, Status, transport::Channel};
 
@@ -101,34 +101,20 @@ impl StoreArgs {
     /// Like `connect`, but passes over a node that is cut off, if `--store` has one that is not. To
     /// such a node, all others seem to have failed. Needs the role of an operator.
     pub(crate) async fn connect_to_majority(&self) -> Result<Client, CommandError> {
-        let client = self.connect().await?;
+        self.prefer_majority(self.connect().await?).await
+    }
+
+    /// Replaces a connected client if its node is cut off, and `--store` has one that is not.
+    pub(crate) async fn prefer_majority(&self, client: Client) -> Result<Client, CommandError> {
         if self.store.len() == 1 || !client.status().await.is_ok_and(|it| is_cut_off(&it)) {
             return Ok(client);
         }
-        let Some((_, address)) = self.find_node_with_majority(client.credentials()).await else {
+        let members = client.check_addresses(NODE_PROBE_TIMEOUT).await.members;
+        let Some((_, address)) = find_node_with_majority(&members, client.credentials()).await
+        else {
             return Ok(client);
         };
-        let store = vec![address.to_owned()];
-        Self { store, credentials: self.credentials.clone() }.connect().await
-    }
-
-    /// The first node in `--store` through which the leader of the meta group answers. A node that is
-    /// cut off or removed still has a cluster, but is never this one.
-    async fn find_node_with_majority(&self, credentials: &Credentials) -> Option<(Channel, &str)> {
-        let mut checks = FuturesOrdered::new();
-        for address in &self.store {
-            checks.push_back(async move {
-                let check = check_majority(address, credentials);
-                let channel = tokio::time::timeout(NODE_PROBE_TIMEOUT, check).await.ok()??;
-                Some((channel, address.as_str()))
-            });
-        }
-        while let Some(found) = checks.next().await {
-            if found.is_some() {
-                return found;
-            }
-        }
-        None
+        Self { store: vec![address], credentials: self.credentials.clone() }.connect().await
     }
 
     /// Like `connect`, but with a custom timeout for slow calls.
@@ -146,7 +132,8 @@ impl StoreArgs {
         let connection = async {
             tokio::select! {
                 ready = client.ready(CALL_TIMEOUT) => match ready {
-                    Ok(_) => Ok(()),
+                    Ok(()) => Ok(()),
+                    Err(Error::Rejected { message, .. }) => Err(CommandError::new(message)),
                     Err(_) => Err(self.no_answer_error(client.credentials()).await),
                 },
                 error = refusal => Err(error),
@@ -164,6 +151,9 @@ impl StoreArgs {
         let answers = self.query_join_status(credentials, NODE_PROBE_TIMEOUT).await;
         let mut explanations = Vec::new();
         for (address, answer) in self.store.iter().zip(&answers) {
+            if matches!(answer, JoinStatus::Removed) {
+                return removed_node_error(address);
+            }
             if let JoinStatus::Expired(failure) = answer {
                 let error = CommandError::new(format!("{}: {failure}", no_answer_message(address)));
                 return error.with_help(
@@ -212,7 +202,7 @@ impl StoreArgs {
         let mut is_any_silent = false;
         for answer in self.query_join_status(credentials, CALL_TIMEOUT).await {
             match answer {
-                JoinStatus::Member => return None,
+                JoinStatus::Member | JoinStatus::Removed => return None,
                 JoinStatus::Refused(reason) => return Some(wrong_role_error(&reason)),
                 JoinStatus::Silent | JoinStatus::Failed(_) | JoinStatus::Expired(_) => {
                     is_any_silent = true
@@ -255,34 +245,59 @@ impl StoreArgs {
 
     /// Opens a channel to the first node in `--store` that has a majority, or else to the first that
     /// belongs to a cluster, for calls that must all reach one node. Also returns its address.
-    pub(crate) async fn member_channel(&self) -> Result<(Channel, &str), CommandError> {
+    pub(crate) async fn member_channel(&self) -> Result<(Channel, String), CommandError> {
         let credentials = self.credentials()?;
-        if self.store.len() > 1
-            && let Some(found) = self.find_node_with_majority(&credentials).await
-        {
-            return Ok(found);
+        if self.store.len() > 1 {
+            let report = self.connect().await?.check_addresses(NODE_PROBE_TIMEOUT).await;
+            if let Some(found) = find_node_with_majority(&report.members, &credentials).await {
+                return Ok(found);
+            }
+            let Some(address) = report.members.into_iter().next() else {
+                return Err(self.no_answer_error(&credentials).await);
+            };
+            return Ok((channel(&address, &credentials).await?, address));
         }
-        let mut has_answer = false;
-        for address in &self.store {
-            match JoinStatus::request(address, &credentials, CALL_TIMEOUT).await {
-                JoinStatus::Member => return Ok((channel(address, &credentials).await?, address)),
-                JoinStatus::NoCluster | JoinStatus::Refused(_) => has_answer = true,
-                JoinStatus::Failed(_) | JoinStatus::Expired(_) | JoinStatus::Silent => {}
+        let address = self.first_address();
+        // An invalid address has an exit code of its own.
+        endpoint(address, &credentials).map_err(|error| invalid_address_error(address, &error))?;
+        match JoinStatus::request(address, &credentials, CALL_TIMEOUT).await {
+            JoinStatus::Removed => Err(removed_node_error(address)),
+            JoinStatus::Failed(_) | JoinStatus::Expired(_) | JoinStatus::Silent => {
+                Err(self.no_answer_error(&credentials).await)
+            }
+            JoinStatus::Member | JoinStatus::NoCluster | JoinStatus::Refused(_) => {
+                Ok((self.first_channel().await?, address.to_owned()))
             }
         }
-        // An invalid address has an exit code of its own.
-        endpoint(self.first_address(), &credentials)
-            .map_err(|error| invalid_address_error(self.first_address(), &error))?;
-        if !has_answer {
-            return Err(self.no_answer_error(&credentials).await);
-        }
-        Ok((self.first_channel().await?, self.first_address()))
     }
+}
+
+/// The first of `addresses` through which the leader of the meta group answers. A node that is cut off
+/// still has a cluster, but is never this one.
+async fn find_node_with_majority(
+    addresses: &[String],
+    credentials: &Credentials,
+) -> Option<(Channel, String)> {
+    let mut checks = FuturesOrdered::new();
+    for address in addresses {
+        checks.push_back(async move {
+            let check = check_majority(address, credentials);
+            let channel = tokio::time::timeout(NODE_PROBE_TIMEOUT, check).await.ok()??;
+            Some((channel, address.clone()))
+        });
+    }
+    while let Some(found) = checks.next().await {
+        if found.is_some() {
+            return found;
+        }
+    }
+    None
 }
 
 /// What a node says when it is asked whether it belongs to a cluster.
 enum JoinStatus {
     Member,
+    Removed,
     NoCluster,
     /// The node does not accept the role of the certificate.
     Refused(String),
@@ -305,6 +320,7 @@ impl JoinStatus {
                 Err(error) => return Err(format_with_causes(&error)),
             };
             match ClusterServiceClient::new(channel).shard_map(ShardMapRequest {}).await {
+                Ok(map) if map.get_ref().is_removed => Ok(Self::Removed),
                 Ok(map) if map.get_ref().shards > 0 => Ok(Self::Member),
                 Ok(_) => Ok(Self::NoCluster),
                 Err(status) if status.code() == Code::PermissionDenied => {
@@ -382,6 +398,13 @@ fn wrong_role_error(refusal: &str) -> CommandError {
     CommandError::new(format!("the store refused the request: {refusal}")).with_help(
         "set --cluster-cert and --cluster-key to the certificate of an operator, which \
          `switchboard cert issue admin --role operator` issues",
+    )
+}
+
+pub(crate) fn removed_node_error(address: &str) -> CommandError {
+    CommandError::new(format!("the node at {address} was removed from its cluster")).with_help(
+        "give the address of a member with --store or SWITCHBOARD_STORE. The removed node can be \
+         stopped",
     )
 }
 

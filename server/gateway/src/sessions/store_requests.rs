@@ -11,7 +11,7 @@ use switchboard_api::v1::{
 };
 use switchboard_process::event_loops;
 use switchboard_sdk::{
-    Client, ClientOptions, Error, Lane, PerLane,
+    Client, Error, Lane, PerLane,
     session_calls::{PendingClaim, SessionCalls, SessionClaim},
 };
 use tokio::{
@@ -45,10 +45,10 @@ pub(crate) struct BatchClient {
 }
 
 impl BatchClient {
-    pub(crate) fn connect(addresses: &[String], options: ClientOptions) -> Result<Self, Error> {
+    pub(crate) fn connect(first: &Client) -> Result<Self, Error> {
         let event_loop = event_loops::pick();
         let _entered = event_loop.enter();
-        Ok(Self { client: Client::connect(addresses, options)?, event_loop: event_loop.clone() })
+        Ok(Self { client: first.connect_sibling()?, event_loop: event_loop.clone() })
     }
 }
 

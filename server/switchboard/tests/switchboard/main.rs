@@ -60,4 +60,5 @@ mod values;
 mod watches;
 mod web_chat;
 mod with_chat;
+mod wrong_addresses;
 mod zone_loss;

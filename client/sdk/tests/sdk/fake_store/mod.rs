@@ -109,6 +109,9 @@ pub(crate) struct StoreState {
     pub(crate) other: Mutex<Option<String>>,
     /// Whether the shard map is empty, as on a node that waits for its cluster.
     pub(crate) has_no_cluster: AtomicBool,
+    /// Empty, as at a node of release 0.7.0, unless a test sets it.
+    pub(crate) cluster_id: Mutex<String>,
+    pub(crate) is_removed: AtomicBool,
     pub(crate) cells: cells::FakeCells,
     pub(crate) watches: watches::FakeWatches,
     /// A reference to itself, for streams that outlive their call.
@@ -183,6 +186,8 @@ impl FakeStore {
                 address,
                 other: Mutex::default(),
                 has_no_cluster: AtomicBool::new(false),
+                cluster_id: Mutex::default(),
+                is_removed: AtomicBool::new(false),
                 cells: Default::default(),
                 watches: Default::default(),
                 this: this.clone(),

@@ -462,5 +462,8 @@ fn shard_map_of(shared: &StoreState) -> ShardMapResponse {
         placement,
         other_cells: shared.cells.routes(),
         format_active: 0,
+        cluster_id: shared.cluster_id.lock().clone(),
+        system_id: String::new(),
+        is_removed: shared.is_removed.load(Ordering::Relaxed),
     }
 }

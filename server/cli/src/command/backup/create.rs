@@ -128,7 +128,7 @@ impl BackupClient for OperatorBackup {
             let chosen = client.status(v1::StatusRequest {}).await?.into_inner().node_id;
             let nodes = client.list_nodes(v1::ListNodesRequest {}).await?.into_inner().nodes;
             let shards = client.list_shards(v1::ListShardsRequest {}).await?.into_inner().shards;
-            Ok(BackupSources::new(chosen, address, nodes, shards))
+            Ok(BackupSources::new(chosen, &address, nodes, shards))
         };
         sources.await.map_err(|status: Status| status.message().to_owned())
     }

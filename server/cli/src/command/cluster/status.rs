@@ -7,13 +7,15 @@ use switchboard_engine::{Clock as _, SystemClock};
 use switchboard_output::format::format_minute;
 use switchboard_output::{CommandError, OutputFormat};
 use switchboard_process::telemetry::printable_line;
+use switchboard_sdk::AddressReport;
 use switchboard_store::summary::StoreSummary;
 use switchboard_store::view::{ClusterProblem, ClusterView, Severity, find_problems};
 
 use crate::command::cluster_poll::poll_once;
 use crate::command::node::{ReplicaCatchUp, build_node_table, node_json};
-use crate::command::store_client::StoreArgs;
+use crate::command::store_client::{StoreArgs, removed_node_error};
 use crate::command::store_figures::{describe_store, format_duration};
+use crate::limits::NODE_PROBE_TIMEOUT;
 
 /// Show how many nodes may fail, the figures of the store, all nodes, and the problems that an
 /// operator must correct; fails if clients are refused, a node is lost, or a replica is wrong
@@ -41,9 +43,19 @@ struct ClusterStatus {
 
 impl ClusterStatusArgs {
     pub(crate) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
-        let client = self.store.connect_to_majority().await?;
-        let view = poll_once(&client).await.to_view().map_err(CommandError::new)?;
-        let status = ClusterStatus::new(&view);
+        let client = self.store.connect().await?;
+        let poll =
+            async { Ok(poll_once(&self.store.prefer_majority(client.clone()).await?).await) };
+        let (addresses, polled): (_, Result<_, CommandError>) =
+            tokio::join!(client.check_addresses(NODE_PROBE_TIMEOUT), poll);
+        if addresses.members.is_empty()
+            && let Some(removed) = addresses.removed.first()
+        {
+            return Err(removed_node_error(removed));
+        }
+        let view = polled?.to_view().map_err(CommandError::new)?;
+        let mut status = ClusterStatus::new(&view);
+        status.add_wrong_addresses(addresses);
         output.print(&status, |status| describe(&view, &status.problems))?;
         match status.describe_failure() {
             None => Ok(()),
@@ -75,6 +87,18 @@ impl ClusterStatus {
             alarms,
             problems: find_problems(view),
         }
+    }
+
+    fn add_wrong_addresses(&mut self, addresses: AddressReport) {
+        let removed = addresses.removed.iter().map(|address| {
+            format!("the node at {address} was removed: stop it, and leave out its address")
+        });
+        for alarm in addresses.foreign_alarm.into_iter().chain(removed) {
+            let problem = ClusterProblem::of_addresses(&alarm);
+            self.alarms.push(problem.line.clone());
+            self.problems.push(problem);
+        }
+        self.problems.sort_by_key(|problem| problem.severity);
     }
 
     /// `None` if no problem is a failure.

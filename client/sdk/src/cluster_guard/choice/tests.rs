@@ -1,0 +1,157 @@
+use AddressAnswer::{Busy, NoCluster, Removed, Silent};
+
+use super::*;
+
+const ADDRESSES: [&str; 3] = ["a:1", "b:1", "c:1"];
+
+fn ids(cluster: &str) -> ClusterIds {
+    ClusterIds { cluster: cluster.to_owned(), system: String::new() }
+}
+
+fn member(cluster: &str) -> AddressAnswer {
+    AddressAnswer::Member(ids(cluster))
+}
+
+fn cell(cluster: &str, system: &str) -> AddressAnswer {
+    AddressAnswer::Member(ClusterIds { system: system.to_owned(), ..ids(cluster) })
+}
+
+fn new_choice() -> ClusterChoice {
+    ClusterChoice::new(&ADDRESSES.map(str::to_owned))
+}
+
+fn name_answers(answers: impl IntoIterator<Item = AddressAnswer>) -> SurveyAnswers {
+    ADDRESSES.map(str::to_owned).into_iter().zip(answers).collect()
+}
+
+/// Returns the cluster that is chosen after a whole survey.
+fn survey(choice: &mut ClusterChoice, answers: [AddressAnswer; 3]) -> Option<String> {
+    let answers = name_answers(answers);
+    for (address, answer) in &answers {
+        choice.record(address, answer.clone());
+    }
+    choice.choose_first(&answers, 0);
+    choice.follow_replacement(&answers);
+    choice.own.as_ref().map(|own| own.cluster.clone())
+}
+
+fn follow(choice: &mut ClusterChoice, cluster: &str, members: &[&str]) {
+    let map = ShardMapResponse { cluster_id: cluster.to_owned(), ..Default::default() };
+    choice.follow_map(&map, members.iter().map(|it| (*it).to_owned()).collect());
+}
+
+#[test]
+fn a_starting_client_takes_the_cluster_of_most_addresses_that_answer() {
+    for (answers, expected) in [
+        ([member("y"), member("x"), member("x")], Some("x")),
+        ([Silent, NoCluster, member("x")], Some("x")),
+        ([Removed(ids("x")), member("y"), member("x")], Some("x")),
+        ([Silent, NoCluster, Busy], None),
+    ] {
+        let mut choice = new_choice();
+        assert_eq!(survey(&mut choice, answers).as_deref(), expected);
+        assert_eq!(choice.tie(), None);
+    }
+}
+
+#[test]
+fn a_client_chooses_once_no_awaited_answer_could_change_the_result() {
+    let mut choice = new_choice();
+    choice.choose_first(&name_answers([member("x")]), 2);
+    choice.choose_first(&name_answers([member("x"), member("y")]), 1);
+    assert_eq!((&choice.own, choice.tie()), (&None, None));
+    choice.choose_first(&name_answers([member("x"), member("x")]), 1);
+    assert_eq!(choice.own, Some(ids("x")));
+}
+
+#[test]
+fn a_tie_is_refused_by_name_until_it_ends() {
+    let mut choice = new_choice();
+    assert_eq!(survey(&mut choice, [member("x"), member("y"), Silent]), None);
+    assert!(choice.tie().unwrap().contains("cluster x at a:1, cluster y at b:1"));
+    assert!(matches!(choice.judge("c:1"), AddressVerdict::Refused { needs_survey: true, .. }));
+    assert_eq!(survey(&mut choice, [member("x"), member("y"), member("y")]).unwrap(), "y");
+    assert_eq!(choice.judge("c:1"), AddressVerdict::Usable);
+}
+
+#[test]
+fn a_missing_id_and_another_cell_of_the_system_are_not_foreign() {
+    for answers in [
+        [member(""), member(""), member("")],
+        [member(""), member("x"), member("")],
+        [cell("x", "x"), cell("y", "x"), cell("z", "x")],
+    ] {
+        let mut choice = new_choice();
+        assert!(survey(&mut choice, answers).is_some());
+        assert_eq!(choice.report().members, ADDRESSES);
+        assert_eq!(choice.explain_foreign_addresses(), None);
+    }
+    assert_eq!(survey(&mut new_choice(), [cell("x", "x"), cell("y", "y"), Silent]), None);
+}
+
+#[test]
+fn a_client_learns_the_id_during_an_upgrade_and_keeps_it() {
+    let mut choice = new_choice();
+    survey(&mut choice, [member(""), member(""), Silent]);
+    follow(&mut choice, "x", &["a:1", "b:1"]);
+    follow(&mut choice, "", &["a:1", "b:1"]);
+    choice.record("c:1", member("y"));
+    assert!(choice.is_foreign("c:1"));
+}
+
+#[test]
+fn a_foreign_address_is_named_and_never_taken() {
+    let mut choice = new_choice();
+    survey(&mut choice, [member("x"), Silent, Silent]);
+    assert_eq!(survey(&mut choice, [member("x"), member("y"), member("y")]).unwrap(), "x");
+    let alarm = choice.explain_foreign_addresses().unwrap();
+    assert!(
+        alarm.contains("is cluster x") && alarm.contains("cluster y at b:1 and c:1"),
+        "{alarm}"
+    );
+    assert_eq!(survey(&mut choice, [Silent, member("y"), member("y")]).unwrap(), "x");
+    survey(&mut choice, [member("x"), Silent, Silent]);
+    assert_eq!(choice.explain_foreign_addresses(), None);
+}
+
+#[test]
+fn a_client_follows_a_restore_only_when_no_old_node_answers() {
+    for (answers, expected) in [
+        ([member("new"), Silent, NoCluster], "new"),
+        ([member("new"), Silent, Removed(ids("old"))], "new"),
+        ([member("new"), member("new"), member("old")], "old"),
+        ([member("new"), Silent, member("")], "old"),
+        ([member("new"), Silent, Busy], "old"),
+        ([member("new"), member("other"), Silent], "old"),
+    ] {
+        let mut choice = new_choice();
+        survey(&mut choice, [member("old"), member("old"), member("old")]);
+        assert_eq!(survey(&mut choice, answers.clone()).unwrap(), expected, "{answers:?}");
+    }
+}
+
+#[test]
+fn old_nodes_that_return_after_a_restore_are_foreign() {
+    let mut choice = new_choice();
+    survey(&mut choice, [member("old"), member("old"), member("old")]);
+    survey(&mut choice, [member("new"), Silent, Silent]);
+    assert_eq!(survey(&mut choice, [Silent, member("old"), member("old")]).unwrap(), "new");
+}
+
+#[test]
+fn an_address_that_the_cluster_has_given_up_leads_to_no_replacement() {
+    let mut choice = new_choice();
+    survey(&mut choice, [member("x"), member("x"), member("x")]);
+    follow(&mut choice, "x", &ADDRESSES);
+    follow(&mut choice, "x", &["b:1", "c:1"]);
+    assert_eq!(survey(&mut choice, [member("y"), Silent, Silent]).unwrap(), "x");
+}
+
+#[test]
+fn a_removed_node_is_skipped_and_reported() {
+    let mut choice = new_choice();
+    survey(&mut choice, [Removed(ids("x")), member("x"), Silent]);
+    assert_eq!(ADDRESSES.map(|address| choice.is_skipped(address)), [true, false, false]);
+    let report = choice.report();
+    assert_eq!((report.removed, report.members), (vec!["a:1".into()], vec!["b:1".into()]));
+}
