@@ -33,14 +33,22 @@ impl DeviceError {
         DeviceError { error: CommandError::new(reason), is_unanswered: true }
     }
 
-    /// Replaces the message of an unanswered connection if one of `gateways` is a wrong port.
+    /// Adds advice on the `gateways` to the error of an unanswered connection.
     pub(crate) async fn explain_addresses(self, gateways: &[GatewayAddress]) -> CommandError {
-        if self.is_unanswered
-            && let Some(message) = find_wrong_port(gateways).await
-        {
-            return self.error.with_message(message);
+        let other_gateway = "start a gateway with `switchboard dev`, or give the address of another \
+                             gateway with --gateway";
+        if !self.is_unanswered {
+            self.error
+        } else if let Some(message) = find_wrong_port(gateways).await {
+            self.error.with_message(message).with_help(other_gateway)
+        } else if gateways.iter().any(GatewayAddress::is_secure) {
+            self.error.with_help(format!(
+                "if the gateway's certificate is not trusted, pass its CA with --ca. Otherwise \
+                 {other_gateway}"
+            ))
+        } else {
+            self.error.with_help(other_gateway)
         }
-        self.error
     }
 
     /// Adds a hint that tells the user what to do.

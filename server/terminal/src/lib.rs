@@ -250,27 +250,15 @@ fn device_stopped_error() -> DeviceError {
 /// Builds the error for a failed connection. `code` is the error code in the gateway's answer, or
 /// `None` if the gateway did not answer.
 fn connection_error(reason: &str, code: Option<Code>) -> DeviceError {
-    let error =
-        if code.is_some() { DeviceError::new(reason) } else { DeviceError::unanswered(reason) };
     match code {
-        Some(Code::Unauthenticated) if reason.ends_with("revoked") => error.with_help(
-            "log in again, with a new --token if the gateway checks tokens; if the device was \
-             removed, link it again",
+        Some(Code::Unauthenticated) => DeviceError::new(reason).with_help(
+            "if the gateway checks tokens, pass a new one with --token; `switchboard token mint` \
+             creates one. If the device was removed, link it again",
         ),
-        Some(Code::Unauthenticated | Code::ExpiredToken) => {
-            error.with_help("pass a valid token with --token; `switchboard token mint` creates one")
-        }
-        Some(_) => error,
-        None if reason.contains("UnknownIssuer") || reason.contains("no authority") => {
-            error.with_help("use --ca to pass the CA that signed the gateway's certificate")
-        }
-        None if reason.starts_with("redirected") => {
-            error.with_help("try again, or choose another gateway with --gateway")
-        }
-        None => error.with_help(
-            "start a gateway with `switchboard dev`, or give the address of another gateway \
-             with --gateway",
-        ),
+        Some(Code::ExpiredToken) => DeviceError::new(reason)
+            .with_help("pass a valid token with --token; `switchboard token mint` creates one"),
+        Some(_) => DeviceError::new(reason),
+        None => DeviceError::unanswered(reason),
     }
 }
 
@@ -278,15 +266,15 @@ fn connection_error(reason: &str, code: Option<Code>) -> DeviceError {
 mod tests {
     use super::*;
 
-    #[test]
-    fn help_depends_on_why_the_connection_failed() {
-        let refused = connection_error("cannot connect: Connection refused", None);
+    #[tokio::test]
+    async fn help_depends_on_why_the_connection_failed() {
+        let refused = connection_error("no answer", None).explain_addresses(&[]).await;
         assert!(format!("{refused:?}").contains("switchboard dev"), "{refused:?}");
-        let reason = "cannot connect: invalid peer certificate: UnknownIssuer";
-        let untrusted = connection_error(reason, None);
+        assert!(!format!("{refused:?}").contains("--ca"), "{refused:?}");
+        // An address of QUIC is not probed.
+        let secure = ["quic://127.0.0.1:1".parse().unwrap()];
+        let untrusted = connection_error("no answer", None).explain_addresses(&secure).await;
         assert!(format!("{untrusted:?}").contains("--ca"), "{untrusted:?}");
-        let draining = connection_error("redirected: DRAINING", None);
-        assert!(format!("{draining:?}").contains("another gateway"), "{draining:?}");
         let token = connection_error("UNAUTHENTICATED: no token", Some(Code::Unauthenticated));
         assert!(format!("{token:?}").contains("--token"), "{token:?}");
         let reason = "UNAUTHENTICATED: the login was revoked";
