@@ -230,7 +230,7 @@ impl StoreArgs {
         let address = self.first_address();
         let find_failure =
             async || match JoinStatus::request(address, credentials, NODE_PROBE_TIMEOUT).await {
-                JoinStatus::Failed(failure) => Some(failure),
+                JoinStatus::Failed(failure) | JoinStatus::Expired(failure) => Some(failure),
                 _ => None,
             };
         let error = explain_port(address, credentials, &find_failure().await?).await?;
