@@ -30,7 +30,9 @@ use tokio::{
     sync::oneshot,
     time::{sleep, timeout},
 };
+use tokio_util::sync::CancellationToken;
 use tonic::{Status, transport::Channel};
+use tokio_util::sync::CancellationToken;
 use tonic_types::StatusExt as _;
 
 use super::{claims::OwnClusterSource, queue::PeerCallQueue};
@@ -315,8 +317,6 @@ mod tests {
     use std::time::Duration;
 
     use switchboard_api::v1::RaftCall;
-
-    use tokio_util::sync::CancellationToken;
 
     use super::*;
 
