@@ -32,7 +32,6 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, transport::Channel};
-use tokio_util::sync::CancellationToken;
 use tonic_types::StatusExt as _;
 
 use super::{claims::OwnClusterSource, queue::PeerCallQueue};
