@@ -150,6 +150,13 @@ impl ClusterGuard {
         }
     }
 
+    /// Call this when a node fails: an address that is skipped may lead to its replacement.
+    pub(crate) fn recheck_wrong_addresses(&self) {
+        if self.choice.borrow().has_wrong_address() {
+            self.survey_request.notify_one();
+        }
+    }
+
     /// Asks each seed again, and says what it leads to.
     pub(crate) async fn report_on_seeds(&self, wait_max: Duration) -> AddressReport {
         let seeds = self.choice.borrow().seeds().to_vec();

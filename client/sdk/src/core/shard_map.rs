@@ -28,11 +28,13 @@ pub(super) struct ShardMapWatcher {
     /// connections.
     nodes: HashMap<String, Arc<NodeClient>>,
     cells: KnownCells,
+    /// The node that has sent the latest shard map.
+    source: Option<Arc<NodeClient>>,
 }
 
 impl ShardMapWatcher {
     pub(super) fn new(core: Arc<ClientCore>, seeds: HashMap<String, Arc<NodeClient>>) -> Self {
-        Self { core, nodes: seeds, cells: KnownCells::default() }
+        Self { core, nodes: seeds, cells: KnownCells::default(), source: None }
     }
 
     /// Watches the shard map on one node, and moves to the next node when the watch ends. Never
@@ -49,15 +51,17 @@ impl ShardMapWatcher {
                 }
                 Err(status) => {
                     node.health.note_failure(&status);
+                    self.core.guard.recheck_wrong_addresses();
                     debug!(node = node.health.address(), %status, "shard map watch failed");
                 }
             }
             sleep(backoff.next()).await;
+            self.route_by_latest_map();
         }
     }
 
     /// Watches until the stream ends or a refresh is requested. Returns whether a map was received.
-    async fn watch_at(&mut self, node: &NodeClient) -> Result<bool, Status> {
+    async fn watch_at(&mut self, node: &Arc<NodeClient>) -> Result<bool, Status> {
         let mut cluster = node.cluster();
         let opening = cluster.watch_shard_map(WatchShardMapRequest {});
         let Ok(opened) = timeout(self.core.options.connect_timeout, opening).await else {
@@ -71,7 +75,7 @@ impl ShardMapWatcher {
                 message = stream.message() => message?,
                 () = self.core.refresh.notified(), if has_received => return Ok(true),
                 Ok(()) = choice_changes.changed(), if has_received => {
-                    self.route_by_latest_map(node);
+                    self.route_by_latest_map();
                     continue;
                 }
             };
@@ -88,7 +92,11 @@ impl ShardMapWatcher {
                 return Ok(false);
             }
             if map.is_removed {
-                self.leave_removed_node(&map, node);
+                node.health.avoid();
+                // Its outdated map serves only to find the first member.
+                if self.source.is_none() {
+                    self.adopt(&map, node);
+                }
                 return Ok(false);
             }
             if !has_received {
@@ -96,26 +104,17 @@ impl ShardMapWatcher {
             }
             has_received = true;
             if self.adopt(&map, node) {
+                self.source = Some(node.clone());
                 self.core.shard_map.send_replace(Some(map));
             }
         }
     }
 
-    /// The outdated map of a removed node serves only to find the first member.
-    fn leave_removed_node(&mut self, map: &ShardMapResponse, node: &NodeClient) {
-        node.health.avoid();
-        if self.core.shard_map.borrow().is_some() {
-            self.route_by_latest_map(node);
-        } else {
-            self.adopt(map, node);
-        }
-    }
-
     /// Builds the routes again, because other seeds may be skipped now.
-    fn route_by_latest_map(&mut self, source: &NodeClient) {
+    fn route_by_latest_map(&mut self) {
         let latest = self.core.shard_map.borrow().clone();
-        if let Some(map) = latest {
-            self.route_by(&map, source);
+        if let Some((map, source)) = latest.zip(self.source.clone()) {
+            self.route_by(&map, &source);
         }
     }
 

@@ -4,7 +4,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 use switchboard_api::{reasons, v1::register_request::Kind};
 use switchboard_sdk::{Client, ClientOptions, Error, Lease, Load, Registration};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::{
     client::{item, wait_for_alarms},
@@ -100,10 +100,14 @@ async fn a_client_waits_for_its_cluster_instead_of_using_a_foreign_one() {
 async fn a_client_changes_to_a_restored_node_once_the_last_old_one_has_stopped() {
     let mut restored = start_node_of("aa").await;
     let mut old = start_node_of("aa").await;
-    let client = connect(&[&restored, &old]);
+    // The shard map lacks the second address, as it would lack a host name.
+    let client = connect(&[&old, &restored]);
     client.ready(DEADLINE).await.unwrap();
     assert_eq!(client.check_addresses(DEADLINE).await.members.len(), 2);
     restart_as(&mut restored, "bb");
+    while client.check_addresses(DEADLINE).await.foreign_alarm.is_none() {
+        sleep(Duration::from_millis(20)).await;
+    }
     send(&client, 0).await;
     assert_eq!((count_messages(&old), count_messages(&restored)), (1, 0));
 
