@@ -10,12 +10,12 @@ use std::{
 use clap::{ArgGroup, Args};
 use indicatif::ProgressBar;
 use switchboard_api::v1;
-use switchboard_engine::{Clock as _, SystemClock};
+use switchboard_engine::{AddApiKey, ApiKeyInfo, Clock as _, SystemClock};
 use switchboard_output::format::{format_bytes, format_id, format_time, format_with_causes};
 use switchboard_output::{CommandError, ErrorContext as _, OutputFormat, object, row, table};
 use switchboard_store::{
     BackupContents, ClusterRestore, RestoreError, RestoreOptions, RestoredCluster,
-    config::parse_peer, limits::REPLICAS_PER_SHARD,
+    config::parse_peer, hex, limits::REPLICAS_PER_SHARD,
 };
 
 use super::{
@@ -181,7 +181,7 @@ impl BackupRestoreArgs {
         let mut lines = vec![group_table.to_string(), node_table.to_string(), of_keys];
         let added_api_keys =
             Vec::from_iter(layout.added_api_keys.iter().map(|key| key.name.clone()));
-        lines.push(self.describe_added_keys(&added_api_keys));
+        lines.push(self.describe_added_keys(&layout.added_api_keys));
         lines.push(next_step);
         lines.extend(remarks.iter().map(ToString::to_string));
         let result = object! {
@@ -199,8 +199,12 @@ impl BackupRestoreArgs {
         output.print(&result, |_| lines.join("\n"))
     }
 
-    fn describe_added_keys(&self, names: &[String]) -> String {
-        match (&self.prepared, names) {
+    /// Gives the ids too, because the backup usually has keys with the same names.
+    fn describe_added_keys(&self, keys: &[AddApiKey]) -> String {
+        let describe =
+            |key: &AddApiKey| format!("{} (id {})", key.name, hex(&ApiKeyInfo::id_of(&key.sha256)));
+        let names = Vec::from_iter(keys.iter().map(describe));
+        match (&self.prepared, keys) {
             (None, _) => {
                 "no API key was added: the passwords of a new folder of `cluster prepare` \
                           work only with --prepared"
