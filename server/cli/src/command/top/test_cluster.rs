@@ -80,7 +80,8 @@ pub(super) fn poll_result(at_s: u64, nodes: &[TestNode]) -> PollResult {
     let shard = |shard| v1::ShardInfo { shard, leader_node_id: 1, replica_node_ids: ids.clone() };
     let gateway = v1::GatewayInfo {
         name: "gateway-1".to_owned(),
-        address: "10.0.1.1:7415".to_owned(),
+        // A gateway inside an application needs no chat process.
+        address: switchboard_api::NO_ADDRESS.to_owned(),
         live: true,
         connections: 1_234,
         ..v1::GatewayInfo::default()
