@@ -51,6 +51,12 @@ impl CommandError {
         self
     }
 
+    /// Like [`Self::with_help`], but keeps a hint that the error has already.
+    pub fn or_help(mut self, help: impl Into<String>) -> CommandError {
+        self.help.get_or_insert_with(|| help.into());
+        self
+    }
+
     /// Replaces the message, and keeps the hint and the exit code.
     pub fn with_message(self, message: impl Display) -> CommandError {
         CommandError { message: message.to_string(), ..self }

@@ -33,21 +33,22 @@ impl DeviceError {
         DeviceError { error: CommandError::new(reason), is_unanswered: true }
     }
 
-    /// Adds advice on the `gateways` to the error of an unanswered connection.
+    /// Adds advice on the `gateways` to the error of an unanswered connection. The advice of a
+    /// command stays, because it may say that a message is stored and must not be sent again.
     pub(crate) async fn explain_addresses(self, gateways: &[GatewayAddress]) -> CommandError {
         let other_gateway = "start a gateway with `switchboard dev`, or give the address of another \
                              gateway with --gateway";
         if !self.is_unanswered {
             self.error
         } else if let Some(message) = find_wrong_port(gateways).await {
-            self.error.with_message(message).with_help(other_gateway)
+            self.error.with_message(message).or_help(other_gateway)
         } else if gateways.iter().any(GatewayAddress::is_secure) {
-            self.error.with_help(format!(
+            self.error.or_help(format!(
                 "if the gateway's certificate is not trusted, pass its CA with --ca. Otherwise \
                  {other_gateway}"
             ))
         } else {
-            self.error.with_help(other_gateway)
+            self.error.or_help(other_gateway)
         }
     }
 

@@ -205,9 +205,10 @@ impl EncryptedDevice {
         let hashing = Duration::from_secs(largest.unwrap_or(0) / HASHED_BYTES_PER_SECOND_MIN);
         let messenger = self.messenger.clone();
         let (progress, shown) = watch::channel((1, 0));
+        let upload = self.drive(follow_queue(&messenger, id, progress));
         tokio::select! {
             biased;
-            result = self.drive(follow_queue(&messenger, id, progress)) => result?,
+            result = wait_with_progress("the upload of a file", upload) => result?,
             () = show_until_stalled(shown, stall_max + hashing) => {
                 Err(DeviceError::new(format!("the upload has stalled for {} s", stall_max.as_secs())))
             }
