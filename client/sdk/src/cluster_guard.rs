@@ -22,7 +22,7 @@ use tracing::warn;
 
 pub use self::choice::AddressReport;
 use self::choice::{AddressAnswer, AddressVerdict, ClusterChoice, SurveyAnswers};
-use crate::{Alarms, ClientOptions, Error, error, nodes::build_endpoint};
+use crate::{Alarms, ClientOptions, Error, endpoint::build_endpoint, error};
 
 /// After the first address has named its cluster, a starting client waits this long for the others.
 const LATE_ANSWER_WAIT_MAX: Duration = Duration::from_secs(1);

@@ -30,6 +30,7 @@ mod batch;
 mod client;
 mod cluster_guard;
 mod core;
+mod endpoint;
 mod error;
 mod holding;
 mod lane;

@@ -23,7 +23,7 @@ use switchboard_api::{
         release_response,
     },
 };
-use switchboard_transport::{Backoff, Endpoint, InProcessNetwork, KeepAlive, SharedConnection};
+use switchboard_transport::{Backoff, Endpoint, InProcessNetwork, SharedConnection};
 use tokio::{
     runtime::{self, Handle},
     time::Instant,
@@ -44,6 +44,7 @@ pub(crate) use self::{
 use crate::{
     ClientOptions, Error, Lane,
     cluster_guard::ClusterGuard,
+    endpoint::build_endpoint,
     observed_health::ObservedHealth,
     queue::{DriverOptions, EnqueueCall, ItemQueue, LocateCall, StreamQueue, StreamedCall as _},
 };
@@ -51,14 +52,6 @@ use crate::{
 /// A claim that has waited longer before it is sent tells the store its age, so that it replaces no
 /// later login.
 const CLAIM_DELAY_USUAL_MAX: Duration = Duration::from_millis(500);
-
-/// HTTP/2 flow control window of a stream: a full page of messages fits.
-const STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
-/// HTTP/2 flow control window of a connection.
-const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
-
-/// What the requests in a pipe have in place of an address.
-const PIPE_AUTHORITY: &str = "own-node:1";
 
 /// A store node, as one lane uses it.
 ///
@@ -231,25 +224,6 @@ fn start_probes(
     options.tasks.until(stop).start("node_probes", (health, connection), probe);
 }
 
-pub(crate) fn build_endpoint(address: &str, options: &ClientOptions) -> Result<Endpoint, Error> {
-    let pipe = options.own_node.as_ref().map(|node| node.pipe.clone());
-    let address = if pipe.is_some() { PIPE_AUTHORITY } else { address };
-    let invalid =
-        || Error::rejected("ADDRESS", format!("invalid address `{address}`: expected host:port"));
-    // The port is required: HTTP's default port is never right here.
-    let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
-    if host.is_empty() || host.contains(['/', '@', '?', '#']) || port.parse::<u16>().is_err() {
-        return Err(invalid());
-    }
-    let keep_alive =
-        KeepAlive { interval: options.keep_alive, timeout: options.keep_alive_timeout };
-    let timeout = options.connect_timeout;
-    let credentials = &options.credentials;
-    let endpoint = switchboard_transport::endpoint(address, timeout, keep_alive, credentials)
-        .map_err(|_| invalid())?;
-    Ok(endpoint.through_pipe(pipe).windows(STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -264,26 +238,5 @@ mod tests {
         assert_eq!(waited_ms(false, 5), 0);
         assert_eq!(waited_ms(true, 5), 5);
         assert_eq!(waited_ms(false, 2_000), 2_000);
-    }
-
-    #[test]
-    fn addresses_are_host_and_port() {
-        let options = ClientOptions::default();
-        for valid in ["127.0.0.1:7400", "store-1.example:7400", "[::1]:7400", "localhost:1"] {
-            assert!(build_endpoint(valid, &options).is_ok(), "{valid}");
-        }
-        for invalid in [
-            "",
-            "localhost",
-            ":7400",
-            "127.0.0.1:",
-            "host:70000",
-            "a b:1",
-            "http://a:1:x",
-            "https://a:1",
-            "u@a:1",
-        ] {
-            assert!(build_endpoint(invalid, &options).is_err(), "{invalid}");
-        }
     }
 }
