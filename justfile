@@ -140,8 +140,8 @@ faults *args:
 
 # Measure Switchboard beside its peers: just report [--only web-traffic,failover] [--quick] [--json FILE] [--plots DIR].
 report *args:
-    cargo build --profile dist -p switchboard -p switchboard-benches --features switchboard-benches/peers
-    "${CARGO_TARGET_DIR:-target}/dist/switchboard-benches" report {{args}}
+    cargo build --release -p switchboard -p switchboard-benches --features switchboard-benches/peers
+    "${CARGO_TARGET_DIR:-target}/release/switchboard-benches" report {{args}}
 
 # Mixed traffic for some minutes, and whether anything grows: just soak [--minutes 10] [--plot FILE].
 soak *args:
