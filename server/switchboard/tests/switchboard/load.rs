@@ -44,10 +44,13 @@ fn find_three_causes(stores: &mut [TestProcess]) {
     }
     let key = find_first_row(&operator, "busiest", "key");
     assert_eq!(key.last().unwrap(), "secret:hot", "{key:?}");
+    let json = operator.json(&read_manual_command());
+    assert_eq!(json["load"]["keys"][0]["key"], "secret:hot", "{json}");
 
-    // A greedy client: it has no name, and no key of its own stands out.
+    // A greedy client: it has no name, and no key of its own stands out. With a hash tag, its
+    // commands need not take turns between the shards.
     let mut greedy = BlockingRespClient::connect(last);
-    send_all(&mut greedy, 10_000, |n| format!("EXISTS crawl:{n}"));
+    send_all(&mut greedy, 10_000, |n| format!("EXISTS {{crawl}}:{n}"));
     let client = find_first_row(&operator, "busiest", "client");
     let [.., address, _at, _node, node, _share, _percent, _interface, _host] = &client[..] else {
         panic!("{client:?}")
@@ -65,8 +68,6 @@ fn find_three_causes(stores: &mut [TestProcess]) {
         call.contains("reports secret:report")
     });
 
-    let json = operator.json(&read_manual_command());
-    assert_eq!(json["load"]["keys"][0]["key"], "secret:hot", "{json}");
     for command in ["cluster status --output json", "cluster events --output json"] {
         assert!(!String::from_utf8_lossy(&operator.run(command).stdout).contains("secret:"));
     }
