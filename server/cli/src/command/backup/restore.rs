@@ -48,7 +48,7 @@ const REBALANCE_ADVICE: &str = "the shards are spread by their sizes, as if all 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("nodes").args(["peers", "prepared"])))]
 #[command(after_help = "Examples:
-  switchboard backup restore /backup/monday.sbb --out restored --prepared sessions
+  switchboard backup restore monday.sbb --out restored --prepared sessions
   switchboard backup restore /backup/monday.sbb --out restored \\
       --peers 1=10.0.0.1:7400,2=10.0.0.2:7400,3=10.0.0.3:7400
   switchboard backup restore /backup/monday.sbb --data ./store-data
