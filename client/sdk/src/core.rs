@@ -70,7 +70,7 @@ impl ClientCore {
         let stop = node_stop.unwrap_or_default();
         let alarms = Alarms::of_tasks(options.tasks.clone());
         let guard = ClusterGuard::new(addresses, &options, &alarms);
-        let core = Self::start_with_guard(addresses, options, guard.clone(), alarms, stop.clone())?;
+        let core = Self::start_with_guard(addresses, options, guard.clone(), alarms, &stop)?;
         let tasks = core.options.tasks.until(&stop);
         tasks.start_borrowing("cluster_surveys", guard, |it| Box::pin(it.keep_surveying()));
         Ok(core)
@@ -81,7 +81,7 @@ impl ClientCore {
         let addresses = Vec::from_iter(self.seeds.iter().map(|it| it.health.address().to_owned()));
         let options = self.options.clone();
         let stop = self.stop.child_token();
-        Self::start_with_guard(&addresses, options, self.guard.clone(), self.alarms.clone(), stop)
+        Self::start_with_guard(&addresses, options, self.guard.clone(), self.alarms.clone(), &stop)
     }
 
     fn start_with_guard(
@@ -89,7 +89,7 @@ impl ClientCore {
         options: ClientOptions,
         guard: Arc<ClusterGuard>,
         alarms: Alarms,
-        stop: CancellationToken,
+        stop: &CancellationToken,
     ) -> Result<Arc<Self>, Error> {
         let refresh = Arc::new(Notify::new());
         let mut nodes = HashMap::new();
@@ -97,7 +97,7 @@ impl ClientCore {
         for address in addresses {
             if !nodes.contains_key(address) {
                 let health = ObservedHealth::new(address.clone(), refresh.clone());
-                let node = Arc::new(NodeClient::new(health, Lane::HOME, &options, &guard, &stop)?);
+                let node = Arc::new(NodeClient::new(health, Lane::HOME, &options, &guard, stop)?);
                 nodes.insert(address.clone(), node.clone());
                 seeds.push(node);
             }
@@ -130,7 +130,7 @@ impl ClientCore {
             }
         });
         let state = (watcher, reports_runtime_end);
-        tasks.until(&stop).start_borrowing("shard_map", state, |(it, _)| Box::pin(it.run()));
+        tasks.until(stop).start_borrowing("shard_map", state, |(it, _)| Box::pin(it.run()));
         Ok(core)
     }
 
