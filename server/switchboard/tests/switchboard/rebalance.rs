@@ -131,7 +131,7 @@ fn the_status_comes_from_the_majority_if_a_replaced_node_returns() {
     cluster.stores[0].respawn().unwrap();
     let removed = cluster.stores[0].arg("--listen");
     wait_until("the removed node says so", || {
-        text(&run(["cluster", "status", "--store", &removed]).stdout).contains("was removed")
+        text(&run(["cluster", "status", "--store", &removed]).stderr).contains("was removed")
     });
     wait_until("the others answer", || read_status(&cluster).starts_with("1 node may fail."));
 }
