@@ -81,7 +81,7 @@ impl ClientOptions {
         self
     }
 
-    /// The client and `tasks` get one alarm for their panics. `tasks` must never be stopped.
+    /// Panics of the client's tasks raise the alarm of `tasks`. Never stop `tasks`.
     #[doc(hidden)]
     #[must_use]
     pub fn with_alarm_of(mut self, tasks: &BackgroundTasks) -> Self {

@@ -80,7 +80,9 @@ where
         };
         Box::pin(async move {
             let connected = connecting.await;
-            if let (Err(error), Some(failure)) = (&connected, failure) {
+            if let Err(error) = &connected
+                && let Some(failure) = failure
+            {
                 failure.get_or_init(|| error.to_string());
             }
             connected

@@ -14,8 +14,8 @@ pub(super) fn parse_store_address(text: &str) -> Result<String, String> {
     Err("must be HOST:PORT without a scheme, such as 127.0.0.1:7400".to_owned())
 }
 
-/// Returns the error to show if the port answers, but not as these credentials need it. `failure` says
-/// how a call to it has failed.
+/// Probes the port after a failed call, and returns an error if the port does not suit these
+/// credentials. `failure` is the error of that call.
 pub(super) async fn explain_port(
     address: &str,
     credentials: &Credentials,

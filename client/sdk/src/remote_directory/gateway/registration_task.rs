@@ -80,7 +80,7 @@ async fn follow_lease(
     published: &watch::Sender<Option<Incarnation>>,
 ) {
     loop {
-        // After a panic, the task goes on with the incarnation that it has published.
+        // A restart after a panic keeps the published incarnation.
         let known = *published.borrow();
         let incarnation = match known {
             Some(incarnation) => incarnation,

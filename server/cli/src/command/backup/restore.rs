@@ -86,8 +86,8 @@ pub(crate) struct BackupRestoreArgs {
         requires = "out"
     )]
     peers: Vec<v1::NodeInfo>,
-    /// Take the nodes from this --out of `cluster prepare`, and add its passwords as API keys. An
-    /// old folder brings back its revoked keys
+    /// Folder that `cluster prepare` has written. The restore uses its addresses, and adds its
+    /// passwords as API keys, even those that were revoked since
     #[arg(long, value_name = "DIR", requires = "out")]
     prepared: Option<PathBuf>,
     /// Directory for the data directories of the nodes; created if missing
