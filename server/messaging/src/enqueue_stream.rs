@@ -130,7 +130,7 @@ impl Messaging {
                 enqueued.unwrap_or_else(|error| refuse_all(item_status_of(&error), items))
             }
             Err(error) => {
-                let faults = vec![item_faults::fault("", &error)];
+                let faults = vec![item_faults::build_fault("", &error)];
                 v1::EnqueueResponse { faults, ..refuse_all(error.status(), items) }
             }
         };

@@ -19,7 +19,7 @@ pub trait CheckedItem {
 
     /// Why the state has refused an item that passes [`Self::check`].
     fn explain_refusal() -> ItemFault {
-        fault("", "the item is not possible in the current state")
+        build_fault("", "the item is not possible in the current state")
     }
 }
 
@@ -53,12 +53,12 @@ pub(crate) fn check_items(items: &[impl CheckedItem]) -> BTreeMap<usize, ItemFau
 }
 
 #[cold]
-pub(crate) fn fault(field: &str, message: impl Display) -> ItemFault {
+pub(crate) fn build_fault(field: &str, message: impl Display) -> ItemFault {
     ItemFault { index: 0, field: field.to_owned(), message: message.to_string() }
 }
 
 fn in_field<T>(field: &str, checked: Result<T, ValidationError>) -> Result<(), ItemFault> {
-    checked.map(drop).map_err(|error| fault(field, error))
+    checked.map(drop).map_err(|error| build_fault(field, error))
 }
 
 /// `checked` is the result of a check of the `DeviceRef` in `field`.
@@ -84,18 +84,21 @@ impl CheckedItem for v1::enqueue_request::Item {
             ValidationError::BodyTooLarge { .. } => "body",
             _ => "message_id",
         };
-        Err(fault(field, error))
+        Err(build_fault(field, error))
     }
 
     fn explain_refusal() -> ItemFault {
-        fault("to.device", "the recipient has no such device: use 0 for all devices of the user")
+        build_fault(
+            "to.device",
+            "the recipient has no such device: use 0 for all devices of the user",
+        )
     }
 }
 
 impl CheckedItem for v1::claim_request::Item {
     fn check(&self) -> Result<(), ItemFault> {
         match validate::claim_item(self) {
-            Err(error @ ValidationError::InvalidTab) => Err(fault("tab_number", error)),
+            Err(error @ ValidationError::InvalidTab) => Err(build_fault("tab_number", error)),
             checked => in_device("device", checked),
         }
     }
@@ -105,7 +108,7 @@ impl CheckedItem for v1::claim_request::Item {
             "the user has too many devices: the limit is {DEVICES_PER_USER_MAX}, or the setting \
              `limits.devices_max`. For a tab, `tab_refusal` has the reason instead"
         );
-        fault("device.device", message)
+        build_fault("device.device", message)
     }
 }
 
@@ -113,7 +116,10 @@ impl CheckedItem for v1::cancel_claim_request::Item {
     fn check(&self) -> Result<(), ItemFault> {
         check_device(self.device.as_ref())?;
         if self.connection_id == 0 {
-            return Err(fault("connection_id", "invalid connection id 0: must be at least 1"));
+            return Err(build_fault(
+                "connection_id",
+                "invalid connection id 0: must be at least 1",
+            ));
         }
         Ok(())
     }
@@ -178,7 +184,7 @@ impl CheckedItem for v1::change_access_request::Item {
             ValidationError::BudgetFactor { .. } => "budget_factor",
             _ => "entries.user",
         };
-        Err(fault(field, error))
+        Err(build_fault(field, error))
     }
 }
 

@@ -37,7 +37,7 @@ use tonic::Status;
 use crate::{
     batch_items::{ShardItems, divide_by_shard},
     errors,
-    item_faults::fault,
+    item_faults::build_fault,
 };
 
 /// Maximum number of requests in flight on one stream of look-ups.
@@ -115,7 +115,7 @@ impl Locator {
         if let Err(error) = check_size(&request, &encoded) {
             // The stream carries requests of many callers, so only this request fails.
             let refusal = request.encode_refusal(ItemStatus::Invalid);
-            return Ok(encode_on_stream(id, &append_faults(refusal, vec![fault("", error)])));
+            return Ok(encode_on_stream(id, &append_faults(refusal, vec![build_fault("", error)])));
         }
         let (reply, faults) = self.answer_client(caller, &request).await?;
         if faults.is_empty() {
@@ -187,7 +187,7 @@ impl Locator {
                 Ok(()) => unanswered.push(position),
                 Err(error) => {
                     reply.set_status(position, error.status());
-                    faults.push(ItemFault { index: position as u32, ..fault("", error) });
+                    faults.push(ItemFault { index: position as u32, ..build_fault("", error) });
                 }
             }
         }
