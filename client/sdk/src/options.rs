@@ -81,7 +81,8 @@ impl ClientOptions {
         self
     }
 
-    /// Panics of the client's tasks raise the alarm of `tasks`. Never stop `tasks`.
+    /// Reports panics of the client's background tasks through the alarm of `tasks`. The caller must
+    /// not stop `tasks`.
     #[doc(hidden)]
     #[must_use]
     pub fn with_alarm_of(mut self, tasks: &BackgroundTasks) -> Self {

@@ -80,7 +80,7 @@ async fn follow_lease(
     published: &watch::Sender<Option<Incarnation>>,
 ) {
     loop {
-        // A restart after a panic keeps the published incarnation.
+        // If this task starts again after a panic, the gateway is already registered.
         let known = *published.borrow();
         let incarnation = match known {
             Some(incarnation) => incarnation,
