@@ -10,10 +10,11 @@ export const formatNumber = (value) => (value === null ? "–" : WHOLE.format(va
 export const formatCount = (count, noun) =>
   `${formatNumber(count)} ${noun}${count === 1 ? "" : "s"}`;
 
+/** A no-break space keeps the unit on the line of its number. */
 export function formatBytes(bytes) {
   const power = Math.min(4, Math.floor(Math.log2(Math.max(bytes, 1)) / 10));
   const unit = ["B", "KiB", "MiB", "GiB", "TiB"][power];
-  return `${(bytes / 1024 ** power).toFixed(power === 0 ? 0 : 1)} ${unit}`;
+  return `${(bytes / 1024 ** power).toFixed(power === 0 ? 0 : 1)}\u00a0${unit}`;
 }
 
 /** @param {number | null} us */
