@@ -87,7 +87,7 @@ pub(crate) struct BackupRestoreArgs {
     )]
     peers: Vec<v1::NodeInfo>,
     /// Folder that `cluster prepare` has written. The restore uses its addresses, and adds its
-    /// passwords as API keys, even those that were revoked since
+    /// passwords as API keys. That brings back a key that you have revoked
     #[arg(long, value_name = "DIR", requires = "out")]
     prepared: Option<PathBuf>,
     /// Directory for the data directories of the nodes; created if missing
