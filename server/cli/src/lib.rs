@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
-use switchboard_output::{CommandError, OutputFormat, wait_for, wait_with_progress};
+use switchboard_output::{CommandError, OutputFormat, wait_for};
 use switchboard_process::config::check_tilde;
 
 use crate::command::store_client::check_one_store;
@@ -176,10 +176,7 @@ impl Cli {
             TopLevelCommand::Top(top) => block_on_with_shutdown_timeout(top.run(output)),
             TopLevelCommand::Backup(backup) => backup.run(output),
             TopLevelCommand::Log(log) => log.run(output),
-            TopLevelCommand::Bench(bench) => {
-                let run = bench.run(output, build.is_optimized);
-                block_on(wait_with_progress("the benchmark to end", run))
-            }
+            TopLevelCommand::Bench(bench) => block_on(bench.run(output, build.is_optimized)),
             TopLevelCommand::Cert(cert) => cert.run(output),
             TopLevelCommand::Key(key) => block_on_store_calls(key.run(output)),
             TopLevelCommand::Token(token) => token.run(output),

@@ -23,7 +23,9 @@ use switchboard_loadgen::{
     replay::{Corpus, ReplayOptions, read_corpus, run_replay, write_corpus},
     storm::{CrowdOptions, StormOptions, run_storm, run_worker},
 };
-use switchboard_output::{CommandError, ErrorContext, OutputFormat, report_table, write_json_file};
+use switchboard_output::{
+    CommandError, ErrorContext, OutputFormat, report_table, wait_with_progress, write_json_file,
+};
 use switchboard_terminal::find_wrong_port;
 
 use self::args::{LoadArgs, TokenArgs};
@@ -72,13 +74,35 @@ impl BenchCommand {
         }
         switchboard_process::open_files::raise_limit();
         let gateways = self.gateways().to_vec();
-        let Err(error) = self.run_subcommand(output).await else { return Ok(()) };
+        let is_quiet = self.is_quiet();
+        let run = Box::pin(self.run_subcommand(output));
+        let ended = if is_quiet {
+            run.await
+        } else {
+            wait_with_progress("the benchmark to end", run).await
+        };
+        let Err(error) = ended else { return Ok(()) };
         match find_wrong_port(&gateways).await {
             Some(wrong_port) => {
                 let message = format!("{}\n{wrong_port}", error.message());
                 Err(error.with_message(message))
             }
             None => Err(error),
+        }
+    }
+
+    /// Whether the command shows no progress. A worker leaves that to the process that started it.
+    fn is_quiet(&self) -> bool {
+        match self {
+            BenchCommand::Values(values) => values.load.plan.quiet,
+            BenchCommand::Locate(locate) => locate.args.load.plan.quiet,
+            BenchCommand::Claim(claim) => claim.args.load.plan.quiet,
+            BenchCommand::Enqueue(enqueue) => enqueue.args.load.plan.quiet,
+            BenchCommand::Connections(connections) => connections.worker.is_some(),
+            BenchCommand::Message(message) => message.load.plan.quiet,
+            BenchCommand::Storm(storm) => storm.options.quiet || storm.worker.is_some(),
+            BenchCommand::Abuse(_) => false,
+            BenchCommand::Replay(replay) => replay.options.quiet,
         }
     }
 

@@ -32,3 +32,17 @@ fn each_load_runs_without_errors_and_leaves_only_its_own_keys_with_lifetimes() {
         assert!(server.ttl(&key) > 0, "{key}");
     }
 }
+
+#[test]
+fn a_quiet_benchmark_does_not_say_what_it_waits_for() {
+    let server = RedisServer::start();
+    // Other commands speak after two seconds.
+    let line = format!(
+        "bench values --redis {} --users 3 --rate 10 --warmup 0 --seconds 3 --quiet",
+        server.url()
+    );
+    let output = command(line.split(' ')).env_remove("REDISCLI_AUTH").output().unwrap();
+    let stderr = text(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
+    assert!(!stderr.contains("waiting for"), "{stderr}");
+}

@@ -45,7 +45,7 @@ pub(crate) struct BenchConnectionsArgs {
     json: Option<PathBuf>,
     /// Run as a worker process; the value is the number of its first device
     #[arg(long, hide = true)]
-    worker: Option<usize>,
+    pub(super) worker: Option<usize>,
 }
 
 impl BenchConnectionsArgs {

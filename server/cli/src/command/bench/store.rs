@@ -16,11 +16,11 @@ use crate::command::store_client::StoreArgs;
 
 /// The options of all benchmarks that call the store.
 #[derive(Debug, Args)]
-struct StoreLoadArgs {
+pub(super) struct StoreLoadArgs {
     #[command(flatten)]
     store: StoreArgs,
     #[command(flatten)]
-    load: LoadArgs,
+    pub(super) load: LoadArgs,
     #[command(flatten)]
     batch: BatchOptions,
 }
@@ -61,7 +61,7 @@ impl StoreLoadArgs {
       --size 1024 --json report.json")]
 pub(crate) struct BenchEnqueueArgs {
     #[command(flatten)]
-    args: StoreLoadArgs,
+    pub(super) args: StoreLoadArgs,
     #[command(flatten)]
     messages: MessageShape,
     /// Send each batch as a unary call to the first node of --store, instead of over streams to the
@@ -93,7 +93,7 @@ impl BenchEnqueueArgs {
   switchboard bench locate --unary --batch 1")]
 pub(crate) struct BenchLocateArgs {
     #[command(flatten)]
-    args: StoreLoadArgs,
+    pub(super) args: StoreLoadArgs,
     /// How up to date the answers must be
     #[arg(long, value_enum, default_value = "lease")]
     read: ReadConsistency,
@@ -134,7 +134,7 @@ impl BenchLocateArgs {
   switchboard bench claim --users 1000000 --seconds 30 --output json")]
 pub(crate) struct BenchClaimArgs {
     #[command(flatten)]
-    args: StoreLoadArgs,
+    pub(super) args: StoreLoadArgs,
 }
 
 impl BenchClaimArgs {

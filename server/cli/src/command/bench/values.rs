@@ -41,7 +41,7 @@ pub(crate) struct BenchValuesArgs {
     #[command(flatten)]
     options: ValuesOptions,
     #[command(flatten)]
-    load: LoadArgs,
+    pub(super) load: LoadArgs,
 }
 
 impl BenchValuesArgs {
