@@ -19,6 +19,7 @@ use switchboard_raft::Group;
 
 use crate::limits::{METRICS_TRAFFIC_SECONDS, METRICS_VIEW_INTERVAL};
 
+/// Counters of events. Those that are read at a scrape must also be described at that scrape.
 const COUNTERS: &[(&str, &str)] = &[
     (
         "switchboard_store_dropped_connection_events_total",
@@ -45,14 +46,6 @@ const COUNTERS: &[(&str, &str)] = &[
     (
         "switchboard_store_resp_refusals_total",
         "Refused commands of Redis clients, by name and cause.",
-    ),
-    (
-        "switchboard_store_client_refused_calls_total",
-        "Calls that were refused, because the memory of clients was in use.",
-    ),
-    (
-        "switchboard_store_client_connections_cut_total",
-        "Connections of clients that were closed during a request or a reply, by reason.",
     ),
     ("switchboard_store_rpc_errors_total", "Calls that failed as a whole."),
     ("switchboard_store_http_api_errors_total", "Failed requests of back ends, by reason."),
@@ -207,6 +200,14 @@ fn report_disk(replicas: &Replicas) {
 }
 
 fn report_client_memory(budget: &ClientBudget) {
+    describe_counter!(
+        "switchboard_store_client_refused_calls_total",
+        "Calls that were refused, because the memory of clients was in use."
+    );
+    describe_counter!(
+        "switchboard_store_client_connections_cut_total",
+        "Connections of clients that were closed during a request or a reply, by reason."
+    );
     let pressure = budget.pressure();
     gauge!("switchboard_store_client_memory_bytes").set(budget.bytes() as f64);
     gauge!("switchboard_store_client_memory_limit_bytes").set(budget.bytes_max() as f64);

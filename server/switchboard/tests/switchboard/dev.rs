@@ -423,3 +423,15 @@ fn the_printed_commands_put_and_get_a_value() {
     run_printed("Put a value:");
     assert_eq!(run_printed("and get it:"), "hello");
 }
+
+#[test]
+fn every_served_metric_has_its_help_text() {
+    let data = tempfile::tempdir().unwrap();
+    let dev = DevServer::start(data.path());
+    let read_metrics = || http_get(dev.address("store-http"), "/metrics").1;
+    wait_until("the node reports its state", || read_metrics().contains("switchboard_store_term"));
+    let metrics = read_metrics();
+    let types = metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
+    let bare: Vec<_> = types.filter(|name| !metrics.contains(&format!("# HELP {name} "))).collect();
+    assert!(bare.is_empty(), "{bare:?}");
+}
