@@ -42,7 +42,7 @@ test("keys are found page by page", async () => {
   await local.findKeys("session:");
   await local.expect(
     local.get("region", "Keys"),
-    /50 keys on this page.*session:0000049\s+string\s+\d+ B\s+\d+ (h|min)/s,
+    /50 keys on this page.*session:0000049\s+string\s+\d+\u00a0B\s+\d+ (h|min)/s,
   );
   await local.get("button", "Next page").click();
   await local.get("button", "Show: session:0000050").waitFor();
