@@ -178,6 +178,22 @@ fn crates_depend_in_one_direction_only() {
 }
 
 #[test]
+fn a_crate_that_can_be_published_needs_no_private_one() {
+    let metadata = read_cargo_metadata();
+    let (graph, _) = dependency_graph();
+    // `publish = false` is an empty list of registries.
+    let (private, public): (Vec<_>, Vec<_>) = metadata
+        .workspace_packages()
+        .into_iter()
+        .partition(|package| package.publish.as_ref().is_some_and(Vec::is_empty));
+    for package in public {
+        let dependencies = &graph[package.name.as_str()];
+        let needed = private.iter().find(|private| dependencies.contains(private.name.as_str()));
+        assert_eq!(needed.map(|needed| &needed.name), None, "{} needs it", package.name);
+    }
+}
+
+#[test]
 fn no_crate_in_the_folder_client_depends_on_one_in_the_folder_server() {
     let metadata = read_cargo_metadata();
     let client = metadata.workspace_root.join("client");
