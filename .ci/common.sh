@@ -60,7 +60,7 @@ install_tools() {
 # What the fault campaign needs.
 campaign_packages="iproute2 nftables strace e2fsprogs xfsprogs libfaketime vde-switch vde-wirefilter
   haproxy redis-tools"
-campaign_python_packages="grpcio grpcio-reflection pyjwt==2.15.1"
+campaign_python_packages="grpcio grpcio-reflection pyjwt==2.16.0"
 
 # prepare DEBIAN PYPI CONDA: builds the tests, and meanwhile installs the campaign's tools and these.
 prepare() {

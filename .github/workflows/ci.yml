@@ -23,7 +23,7 @@ jobs:
     timeout-minutes: 180
     # Both scripts install packages of Debian 12, as root.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Without --privileged, the steps that need namespaces or mounts are skipped. --init collects
       # the servers whose parents the tests kill.
       options: --privileged --init
@@ -37,7 +37,7 @@ jobs:
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/setup-node@v5
         with:
-          node-version: 20
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

@@ -18,7 +18,7 @@ jobs:
     timeout-minutes: 180
     # The binary runs wherever glibc is at least as new as in Debian 12.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init
     steps:
       - uses: actions/checkout@v5
@@ -30,7 +30,7 @@ jobs:
         run: packaging/release-notes "$GITHUB_REF_NAME"
       - uses: actions/setup-node@v5
         with:
-          node-version: 20
+          node-version: 26
           package-manager-cache: false
       - run: rustup component add llvm-tools
       - run: apt-get update && apt-get install --yes --no-install-recommends python3-wheel

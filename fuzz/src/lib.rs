@@ -55,6 +55,10 @@ mod shard_model;
 pub mod state_model;
 mod value_model;
 
+// Only the targets call it, but a dev-dependency cannot be optional.
+#[cfg(feature = "libfuzzer")]
+use libfuzzer_sys as _;
+
 use std::path::Path;
 
 /// Replaces the store's limits for its parser, which [`crate::resp_parser`] includes. These limits

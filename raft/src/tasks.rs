@@ -108,11 +108,10 @@ pub(crate) async fn run_client_read<T: Send + 'static>(
 
 /// False in a simulation, where no thread can wait for another.
 pub(crate) fn has_threads() -> bool {
-    #[cfg(feature = "simulation")]
-    if crate::simulation::is_running() {
-        return false;
+    cfg_select! {
+        feature = "simulation" => !crate::simulation::is_running(),
+        _ => true,
     }
-    true
 }
 
 /// The number of blocking tasks to run at the same time.

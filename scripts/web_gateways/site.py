@@ -28,7 +28,7 @@ LOGIN_KEY = jwt.PyJWK(
     "HS256",
 )
 BACK_END_SECRET = os.urandom(32).hex()
-NODE_PACKAGES = ["ws@8.18.3", "jsonwebtoken@9.0.2"]
+NODE_PACKAGES = ["ws@8.23.4", "jsonwebtoken@9.0.3"]
 WAIT_MAX_S = 120
 
 

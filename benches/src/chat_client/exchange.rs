@@ -241,7 +241,7 @@ fn encode_body(due: Duration, sender: usize) -> Result<[u8; BODY_BYTES]> {
 }
 
 fn decode_body(body: &[u8]) -> Option<(Duration, usize)> {
-    let mut numbers = body.chunks_exact(NUMBER_DIGITS);
+    let mut numbers = body.as_chunks::<NUMBER_DIGITS>().0.iter();
     let mut next = || u64::from_str_radix(str::from_utf8(numbers.next()?).ok()?, 16).ok();
     Some((Duration::from_nanos(next()?), usize::try_from(next()?).ok()?))
 }

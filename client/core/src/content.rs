@@ -233,8 +233,6 @@ impl TimerStart {
 
 #[cfg(test)]
 mod tests {
-    use prost::Message as _;
-
     use super::*;
     use crate::{Content, ContentKind, messenger::MessageBody};
 

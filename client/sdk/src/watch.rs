@@ -169,7 +169,7 @@ async fn keep_watching_processes(
     sender: &watch::Sender<GatewayList>,
 ) {
     let mut backoff = core.backoff();
-    for attempt in 0.. {
+    for attempt in 0..=usize::MAX {
         let node = core.routes().any(attempt).clone();
         match watch_processes_at(core, &node, kind, sender).await {
             Ok(received) if received => backoff.reset(),

@@ -210,7 +210,7 @@ pub async fn run_until_ended(stream: StreamService, overdue: impl Future<Output 
 
 #[cfg(test)]
 mod tests {
-    use futures::{FutureExt as _, StreamExt as _};
+    use futures::FutureExt as _;
 
     use super::*;
 

@@ -426,7 +426,7 @@ impl SegmentPool {
     fn take_turn(&self, filled_percent: u64) -> FillPace {
         let take_part = |parts: u8| parts.checked_sub(1);
         let is_log_idle =
-            self.paced_parts.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take_part).is_err();
+            self.paced_parts.try_update(Ordering::Relaxed, Ordering::Relaxed, take_part).is_err();
         let has_clients = self.budget.should_yield(Urgency::Normal);
         if is_log_idle && !has_clients {
             return FillPace::Full;

@@ -22,7 +22,7 @@ use futures_util::{
     future::{Either, ready},
     lock::Mutex,
 };
-use parking_lot::RwLock;
+use parking_lot::RecursiveRwLock;
 
 use self::gateway::EmbeddedGateway;
 use super::{
@@ -72,7 +72,7 @@ pub(super) struct EmbeddedDirectory {
 struct SharedDirectory {
     /// `None` once the store is closed. Closing takes the lock, and so waits for calls that are using
     /// the files.
-    committer: RwLock<Option<Arc<Committer>>>,
+    committer: RecursiveRwLock<Option<Arc<Committer>>>,
     /// Keeps new calls from the lock of `committer`. Overlapping calls could otherwise hold it forever.
     is_closing: AtomicBool,
     /// True once the sessions of earlier runs are removed. The lock is held during the removal.
@@ -84,7 +84,7 @@ impl EmbeddedDirectory {
         let listeners = committer.listeners.clone();
         let owner = committer.owner;
         let shared = Arc::new(SharedDirectory {
-            committer: RwLock::new(Some(committer)),
+            committer: RecursiveRwLock::new(Some(committer)),
             is_closing: AtomicBool::new(false),
             is_swept: Mutex::new(false),
         });
@@ -121,7 +121,7 @@ impl EmbeddedDirectory {
             return Err(DirectoryError::Closed);
         }
         // Recursive, because a commit on this thread can wake a task that makes the next call.
-        let committer = self.shared.committer.read_recursive();
+        let committer = self.shared.committer.read();
         call(committer.as_deref().ok_or(DirectoryError::Closed)?)
     }
 

@@ -13,7 +13,6 @@ use crate::seed_run::run_seed_and_exit;
 const SECOND_RUN_LOG: &str = "debug,openraft=info,h2=info";
 
 /// Runs the seeds that the command line asks for.
-#[must_use]
 pub fn run() -> ExitCode {
     let args = SimulationArgs::parse();
     if args.in_process {

@@ -6,14 +6,14 @@
 mod recent_blocks;
 
 use std::alloc::{GlobalAlloc, Layout};
-use std::ffi::{c_int, c_long};
+use std::ffi::c_long;
 use std::hint::black_box;
 use std::time::Duration;
 use std::{io, thread};
 
 use libmimalloc_sys::{
-    mi_free, mi_malloc, mi_malloc_aligned, mi_realloc, mi_realloc_aligned, mi_zalloc,
-    mi_zalloc_aligned,
+    mi_collect, mi_free, mi_malloc, mi_malloc_aligned, mi_option_purge_delay,
+    mi_option_set_default, mi_realloc, mi_realloc_aligned, mi_zalloc, mi_zalloc_aligned,
 };
 
 use self::recent_blocks::pad;
@@ -37,15 +37,7 @@ const SMALL_MACHINE_BYTES: u64 = 2 << 30;
 const TINY_MACHINE_BYTES: u64 = 512 << 20;
 const TINY_MACHINE_PURGE_DELAY_MS: c_long = 100;
 /// A thread keeps an empty page of each size for this many collections (`MI_RETIRE_CYCLES`).
-const RETIRED_PAGE_COLLECTIONS: usize = 16;
-/// `mi_option_purge_delay` of `mimalloc.h`.
-const PURGE_DELAY_OPTION: c_int = 15;
-
-// SAFETY: the signatures are those of `mimalloc.h`. Any thread may call `mi_collect` at any time.
-unsafe extern "C" {
-    safe fn mi_collect(force: bool);
-    fn mi_option_set_default(option: c_int, value: c_long);
-}
+const RETIRED_PAGE_COLLECTIONS: usize = 32;
 
 impl Allocator {
     /// Trades speed for memory, if the machine or container of this process is small. Call this before
@@ -56,7 +48,7 @@ impl Allocator {
         }
         if memory_bytes <= TINY_MACHINE_BYTES {
             // SAFETY: this stores one word, and mimalloc works with its old and its new value.
-            unsafe { mi_option_set_default(PURGE_DELAY_OPTION, TINY_MACHINE_PURGE_DELAY_MS) };
+            unsafe { mi_option_set_default(mi_option_purge_delay, TINY_MACHINE_PURGE_DELAY_MS) };
         }
     }
 
@@ -66,7 +58,7 @@ impl Allocator {
         recent_blocks::free_all();
         // A forced collection would also purge all free pages of the process, which it soon needs again.
         for _ in 0..RETIRED_PAGE_COLLECTIONS {
-            mi_collect(false);
+            collect_free_pages();
         }
     }
 
@@ -81,15 +73,20 @@ impl Allocator {
             thread::sleep(PURGE_INTERVAL);
             // mimalloc ignores the call of a thread that has never allocated.
             drop(black_box(Box::new(0_u8)));
-            mi_collect(false);
+            collect_free_pages();
         };
         thread::Builder::new().name("purge-memory".into()).spawn(purge).map(drop)
     }
 }
 
+fn collect_free_pages() {
+    // SAFETY: any thread may call this at any time.
+    unsafe { mi_collect(false) };
+}
+
 #[cfg(target_os = "linux")]
 fn disable_huge_pages() {
-    use std::ffi::c_ulong;
+    use std::ffi::{c_int, c_ulong};
 
     const PR_SET_THP_DISABLE: c_int = 41;
     const ON: c_ulong = 1;
@@ -207,10 +204,8 @@ mod tests {
     #[test]
     #[cfg(target_os = "linux")]
     fn only_a_small_machine_turns_huge_pages_off_and_only_a_tiny_one_purges_early() {
-        // SAFETY: the signature is that of `mimalloc.h`, and the function checks its argument.
-        unsafe extern "C" {
-            safe fn mi_option_get(option: c_int) -> c_long;
-        }
+        // SAFETY: this reads one word.
+        let read_purge_delay = || unsafe { libmimalloc_sys::mi_option_get(mi_option_purge_delay) };
         let read_setting = || {
             let status = std::fs::read_to_string("/proc/self/status").unwrap();
             status.lines().find_map(|line| Some(line.strip_prefix("THP_enabled:")?.trim() == "1"))
@@ -221,10 +216,9 @@ mod tests {
         Allocator::fit_to_machine(SMALL_MACHINE_BYTES);
         assert_ne!(read_setting(), Some(true));
 
-        // The default shows that the number still stands for this option.
-        assert_eq!(mi_option_get(PURGE_DELAY_OPTION) as u128, PURGE_INTERVAL.as_millis());
+        assert_eq!(read_purge_delay() as u128, PURGE_INTERVAL.as_millis());
         Allocator::fit_to_machine(TINY_MACHINE_BYTES);
-        assert_eq!(mi_option_get(PURGE_DELAY_OPTION), TINY_MACHINE_PURGE_DELAY_MS);
+        assert_eq!(read_purge_delay(), TINY_MACHINE_PURGE_DELAY_MS);
     }
 
     #[test]

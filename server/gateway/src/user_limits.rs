@@ -151,7 +151,7 @@ impl UserLimits {
     pub(crate) fn admit_login(&self, user: &[u8], now: Instant) -> Option<Duration> {
         let counter = &self.login_counters[self.hasher.hash_one(user) as usize % LOGIN_COUNTERS];
         let count = |count: u8| (count < LOGINS_UNCHECKED).then(|| count + 1);
-        let is_rare = counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count).is_ok();
+        let is_rare = counter.try_update(Ordering::Relaxed, Ordering::Relaxed, count).is_ok();
         if is_rare && !self.stripe(user).lock().contains_key(user) {
             return None;
         }

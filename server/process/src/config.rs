@@ -70,7 +70,7 @@ pub enum ConfigError {
     },
     /// The flags cannot be serialized, which is a bug of the caller.
     #[error("cannot serialize the flags: {0}")]
-    Flags(#[source] Box<figment::Error>),
+    Flags(#[source] figment::Error),
     /// The configuration has unknown keys or invalid values.
     #[error("invalid configuration:\n{0}")]
     Invalid(Faults),
@@ -122,7 +122,7 @@ impl ConfigSources {
     /// # Errors
     /// [`ConfigError::Flags`] when the flags cannot be serialized.
     pub fn flags(mut self, flags: &impl Serialize) -> Result<Self, ConfigError> {
-        let value = Value::serialize(flags).map_err(|e| ConfigError::Flags(Box::new(e)))?;
+        let value = Value::serialize(flags).map_err(ConfigError::Flags)?;
         self.flags = value.into_dict().map(schema::without_unset_keys);
         Ok(self)
     }
@@ -177,7 +177,7 @@ impl ConfigSources {
     pub fn overridden_keys(&self) -> Vec<String> {
         let file = self.file_values();
         let flags = self.flags.iter().flatten();
-        let overridden = flags.filter(|(key, value)| file.get(*key).is_some_and(|it| it != *value));
+        let overridden = flags.filter(|(key, value)| file.get(key).is_some_and(|it| it != *value));
         overridden.map(|(key, _)| key.clone()).collect()
     }
 
@@ -279,10 +279,8 @@ fn check_values<T: Config>(layers: &[ConfigLayer], faults: &mut Faults) -> bool 
 }
 
 /// Builds a configuration from the defaults and `layers`.
-fn extract<'a, T: Config>(
-    layers: impl IntoIterator<Item = &'a Dict>,
-) -> Result<T, Box<figment::Error>> {
+fn extract<'a, T: Config>(layers: impl IntoIterator<Item = &'a Dict>) -> Result<T, figment::Error> {
     let defaults = Figment::from(Serialized::defaults(T::default()));
     let merge = |figment: Figment, values| figment.merge(Serialized::defaults(values));
-    layers.into_iter().fold(defaults, merge).extract().map_err(Box::new)
+    layers.into_iter().fold(defaults, merge).extract()
 }

@@ -85,7 +85,7 @@ impl DurableQueue for RedbQueue {
     }
 
     fn fetch(&self, user: &UserName, messages: &mut Vec<WaitingMessage>) -> Result<usize> {
-        use redb::ReadableDatabase;
+        use redb::{ReadableDatabase, ReadableTable};
         let stored = self.database.begin_read()?.open_table(MESSAGES)?;
         let first = message_key(user, 0);
         let last = message_key(user, u64::MAX);
@@ -121,7 +121,7 @@ impl DurableQueue for RedbQueue {
             let mut stored = transaction.open_table(MESSAGES)?;
             let mut expiries = transaction.open_table(EXPIRIES)?;
             let end = now_ms.saturating_add(1).to_be_bytes();
-            for entry in expiries.extract_from_if(..end.as_slice(), |_, ()| true)? {
+            for entry in expiries.extract_if(..end.as_slice(), |_, ()| true)? {
                 stored.remove(&entry?.0.value()[EXPIRY_BYTES..])?;
                 expired += 1;
             }

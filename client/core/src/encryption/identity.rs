@@ -115,7 +115,7 @@ fn compute_digit_groups((user, key): (&[u8], &Ed25519PublicKey)) -> [u32; GROUPS
         digest = Sha512::new().chain_update(digest).chain_update(key.as_bytes()).finalize();
     }
     let mut groups = [0; GROUPS_PER_USER];
-    for (group, bytes) in groups.iter_mut().zip(digest.chunks_exact(5)) {
+    for (group, bytes) in groups.iter_mut().zip(digest.as_chunks::<5>().0) {
         let number = bytes.iter().fold(0_u64, |number, byte| number << 8 | u64::from(*byte));
         *group = (number % 100_000) as u32;
     }

@@ -56,8 +56,8 @@ impl From<rusqlite::Error> for DatabaseError {
         };
         let reason = error.to_string();
         // On a full disk, opening fails when SQLite enlarges the index of its log.
-        let cannot_grow =
-            error.sqlite_error().is_some_and(|it| it.extended_code == SQLITE_IOERR_SHMSIZE);
+        let extended_code = error.sqlite_error().map(|it| i32::from(it.extended_code));
+        let cannot_grow = extended_code == Some(SQLITE_IOERR_SHMSIZE);
         match error.sqlite_error_code() {
             Some(DiskFull) => Self::Full,
             Some(SystemIoFailure) if cannot_grow => Self::Full,

@@ -128,7 +128,7 @@ fn a_deleted_text_leaves_the_database_file_and_its_log() {
     let is_stored = || {
         let bytes =
             ["db", "db-wal"].map(|it| std::fs::read(path.with_extension(it)).unwrap()).concat();
-        row.chunks_exact(500).any(|part| bytes.windows(16).any(|it| *it == part[..16]))
+        row.as_chunks::<500>().0.iter().any(|part| bytes.windows(16).any(|it| *it == part[..16]))
     };
     assert!(is_stored());
     run(Call::Content([2; 16], ContentCall::DeleteConversation("alice".into())));

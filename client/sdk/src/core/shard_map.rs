@@ -41,7 +41,7 @@ impl ShardMapWatcher {
     /// returns.
     pub(super) async fn run(&mut self) {
         let mut backoff = self.core.backoff();
-        for attempt in 0.. {
+        for attempt in 0..=usize::MAX {
             let node = self.core.routes().any(attempt).clone();
             match self.watch_at(&node).await {
                 Ok(has_received) => {

@@ -20,7 +20,7 @@ impl RetryBudget {
     }
 
     pub(crate) fn record_success(&self) {
-        let _ = self.parts.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |parts| {
+        let _ = self.parts.try_update(Ordering::Relaxed, Ordering::Relaxed, |parts| {
             (parts < PARTS_MAX).then_some(parts + 1)
         });
     }
@@ -28,7 +28,7 @@ impl RetryBudget {
     /// Takes a token for a retry. Returns false if there is none.
     pub(crate) fn try_spend_token(&self) -> bool {
         self.parts
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |parts| {
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |parts| {
                 parts.checked_sub(RETRY_SUCCESSES_PER_TOKEN)
             })
             .is_ok()

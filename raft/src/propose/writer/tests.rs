@@ -78,7 +78,7 @@ impl EntrySink for TestSink {
     async fn submit(&self, entry: Bytes, on_outcome: OutcomeCallback) -> CommitFuture {
         let refusal = |outcome| async { Err(outcome) }.boxed();
         let decrement = |refusals: usize| refusals.checked_sub(1);
-        if self.lease_refusals.fetch_update(Ordering::SeqCst, Ordering::SeqCst, decrement).is_ok() {
+        if self.lease_refusals.try_update(Ordering::SeqCst, Ordering::SeqCst, decrement).is_ok() {
             return refusal(EntryOutcome::LeaseExpired);
         }
         if self.entries.lock().len() >= self.not_leader_after.load(Ordering::SeqCst) {

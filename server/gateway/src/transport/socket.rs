@@ -160,7 +160,6 @@ mod tests {
     use std::time::Duration;
 
     use futures::SinkExt as _;
-    use prost::Message as _;
     use switchboard_api::device::v1::{Ping, Pong, client_frame, server_frame};
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex},

@@ -76,7 +76,7 @@ impl FairShare {
 
     pub(super) fn begin_round(&self, heavy_users: u32) {
         self.heavy_users.store(heavy_users, Relaxed);
-        let _ = self.contended_rounds.fetch_update(Relaxed, Relaxed, |it| it.checked_sub(1));
+        let _ = self.contended_rounds.try_update(Relaxed, Relaxed, |it| it.checked_sub(1));
     }
 
     /// Records completed work, and pauses a heavy user. `factor` is the user's budget factor.

@@ -117,7 +117,7 @@ impl StreamPermit {
             fitting = (bytes_max.saturating_sub(reserved) / item_bytes).min(count as u64);
             Some(reserved + fitting * item_bytes)
         };
-        let _ = self.limits.reserved_bytes.fetch_update(Relaxed, Relaxed, add_fitting);
+        let _ = self.limits.reserved_bytes.try_update(Relaxed, Relaxed, add_fitting);
         self.bytes += fitting * item_bytes;
         fitting as usize
     }

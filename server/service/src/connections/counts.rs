@@ -96,7 +96,7 @@ pub struct ConnectionSlot(Arc<AtomicUsize>);
 impl ConnectionSlot {
     /// `None` if `count` has reached `count_max`.
     fn take(count: &Arc<AtomicUsize>, count_max: usize) -> Option<Self> {
-        count.fetch_update(Relaxed, Relaxed, |it| (it < count_max).then_some(it + 1)).ok()?;
+        count.try_update(Relaxed, Relaxed, |it| (it < count_max).then_some(it + 1)).ok()?;
         PROCESS_SLOTS.fetch_add(1, Relaxed);
         Some(Self(count.clone()))
     }

@@ -1,5 +1,7 @@
 //! Tests of the store over loopback sockets, through the generated clients.
 
+#![expect(clippy::result_large_err, reason = "a test starts few stores")]
+
 mod backup;
 mod cell_accidents;
 mod cells;

@@ -1,6 +1,6 @@
 //! The calls that take any kind of descriptor, and those that move the bytes of a socket.
 
-use std::ffi::{c_char, c_int, c_uint, c_ulong};
+use std::ffi::{c_char, c_int, c_uint, c_ulong, c_void};
 
 use super::{fail, is_real, simulate};
 use crate::kernel::Errno;
@@ -57,12 +57,12 @@ unsafe extern "C" fn ioctl(descriptor: c_int, request: c_ulong, argument: usize)
 }
 
 #[unsafe(no_mangle)]
-unsafe extern "C" fn read(descriptor: c_int, buffer: *mut u8, count: usize) -> isize {
+unsafe extern "C" fn read(descriptor: c_int, buffer: *mut c_void, count: usize) -> isize {
     if is_real(descriptor) {
         return_real!(SYS_read, descriptor, buffer, count);
     }
     // SAFETY: the arguments are the caller's.
-    unsafe { recv(descriptor, buffer, count, 0) }
+    unsafe { recv(descriptor, buffer.cast(), count, 0) }
 }
 
 #[unsafe(no_mangle)]
@@ -84,12 +84,12 @@ unsafe extern "C" fn recv(descriptor: c_int, buffer: *mut u8, count: usize, flag
 }
 
 #[unsafe(no_mangle)]
-unsafe extern "C" fn write(descriptor: c_int, bytes: *const u8, count: usize) -> isize {
+unsafe extern "C" fn write(descriptor: c_int, bytes: *const c_void, count: usize) -> isize {
     if is_real(descriptor) {
         return_real!(SYS_write, descriptor, bytes, count);
     }
     // SAFETY: the caller has this many readable bytes.
-    write_simulated(descriptor, unsafe { borrow_slice(bytes, count) })
+    write_simulated(descriptor, unsafe { borrow_slice(bytes.cast(), count) })
 }
 
 #[unsafe(no_mangle)]
@@ -103,7 +103,7 @@ unsafe extern "C" fn send(
         return_real!(SYS_sendto, descriptor, bytes, count, flags);
     }
     // SAFETY: the arguments are the caller's.
-    unsafe { write(descriptor, bytes, count) }
+    unsafe { write(descriptor, bytes.cast(), count) }
 }
 
 #[unsafe(no_mangle)]

@@ -1,6 +1,7 @@
 //! Compares the mailbox with an ordinary queue.
 
 use std::collections::VecDeque;
+use std::iter::once;
 
 use proptest::prelude::*;
 
@@ -196,7 +197,7 @@ fn a_send_to_a_deep_and_full_mailbox_compares_only_the_runs_that_have_changed() 
     for seq in 1..=DEPTH {
         mailbox.push(message(seq, 1, if seq == 70_000 { 5 } else { 1_000 }));
     }
-    assert!(mailbox.take_changed_seqs(MessageKind::Content).eq([1..=u64::MAX]));
+    assert!(mailbox.take_changed_seqs(MessageKind::Content).eq(once(1..=u64::MAX)));
     mailbox.ack(1, &[50_000]);
     mailbox.drop_expired(5);
     mailbox.push(message(DEPTH + 1, 1, 1_000));
@@ -204,6 +205,6 @@ fn a_send_to_a_deep_and_full_mailbox_compares_only_the_runs_that_have_changed() 
     let is_compared = |seq: &u64| ranges.iter().any(|range| range.contains(seq));
     assert!([1, 50_000, 70_000, DEPTH + 1].iter().all(is_compared));
     assert_eq!((1..=DEPTH).filter(is_compared).count(), 3 * 64);
-    assert!(mailbox.take_changed_seqs(MessageKind::Content).eq([DEPTH + 2..=u64::MAX]));
-    assert!(mailbox.take_changed_seqs(MessageKind::Receipt).eq([1..=u64::MAX]));
+    assert!(mailbox.take_changed_seqs(MessageKind::Content).eq(once(DEPTH + 2..=u64::MAX)));
+    assert!(mailbox.take_changed_seqs(MessageKind::Receipt).eq(once(1..=u64::MAX)));
 }
