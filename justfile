@@ -36,13 +36,17 @@ ci:
 ci-full:
     .ci/full
 
-# Check the unsafe code of the values. Needs `rustup +nightly component add miri`. The skip list of crossbeam
-# breaks Miri's experimental rules for aliasing, so the second run leaves them out.
+# Only a nightly toolchain has Miri. It must not be older than `rust-version`.
+nightly := "nightly-2026-11-11"
+
+# Check the unsafe code of the values. The skip list of crossbeam breaks Miri's experimental rules for
+# aliasing, so the second run leaves them out.
 miri:
+    rustup toolchain install {{nightly}} --no-self-update --profile minimal --component miri,rust-src
     MIRIFLAGS="-Zmiri-tree-borrows -Zmiri-permissive-provenance -Zmiri-ignore-leaks" \
-      cargo +nightly miri test -p switchboard-engine --lib value::block
+      cargo +{{nightly}} miri test -p switchboard-engine --lib value::block
     MIRIFLAGS="-Zmiri-disable-stacked-borrows -Zmiri-permissive-provenance -Zmiri-ignore-leaks" \
-      cargo +nightly miri test -p switchboard-engine --lib state::values
+      cargo +{{nightly}} miri test -p switchboard-engine --lib state::values
 
 # Fuzz the engine: just fuzz --all 600, just fuzz log_recovery 60.
 fuzz *args:
