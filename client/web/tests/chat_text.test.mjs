@@ -101,11 +101,11 @@ test("a reply leads to its original, and new messages wait below a reader", asyn
   assert.deepEqual(messages[2].details, { reply: { user: "replies", id: messages[0].id } });
   await chat.press("replies: show the original");
   await device.send("me", "later");
-  await page.getByRole("button", { name: "Go to the end" }).getByText("1").waitFor();
+  await page.getByRole("button", { name: "Go to the end 1", exact: true }).waitFor();
   assert.ok((await items.first().boundingBox()).y > 0);
   assert.match(await page.title(), /^\(1\)/);
   await chat.checkAccessibility();
-  await chat.press("Go to the end");
+  await chat.press(/^Go to the end/);
   await eventually(async () =>
     assert.equal((await device.history("me")).messages[3].state, "read"),
   );
