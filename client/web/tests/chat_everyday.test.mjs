@@ -85,7 +85,7 @@ test("messages that arrive in a hidden tab wait behind the divider", async (t) =
     assert.deepEqual(await readTextsOf(carol), shown);
   });
   await divider.waitFor();
-  await chat.press(/^Go to the end/);
+  await chat.press(/^Go to the end( \d+)?$/);
   await button("unread").waitFor({ state: "hidden" });
 });
 
@@ -94,7 +94,7 @@ test("a disappearing message that the user has passed stays unread", async (t) =
   await dave.setTimer("me", 3_600);
   await writeLines(dave);
   await button(`${UNREAD} unread`).click();
-  await chat.press(/^Go to the end/);
+  await chat.press(/^Go to the end( \d+)?$/);
   await dave.send("me", "the last");
   await eventually(async () => assert.equal((await readTextsOf(dave)).at(-1), "the last"));
   await button(/^dave \d\d unread/).waitFor();

@@ -105,7 +105,7 @@ test("a reply leads to its original, and new messages wait below a reader", asyn
   assert.ok((await items.first().boundingBox()).y > 0);
   assert.match(await page.title(), /^\(1\)/);
   await chat.checkAccessibility();
-  await chat.press(/^Go to the end/);
+  await chat.press(/^Go to the end( \d+)?$/);
   await eventually(async () =>
     assert.equal((await device.history("me")).messages[3].state, "read"),
   );

@@ -73,7 +73,7 @@ test("a window reads nothing without the focus, behind a dialog, or when its use
 test("a message that is longer than the screen is read at its end", async (t) => {
   const bob = await meet(t, "bob");
   const id = await bob.send("me", "line\n".repeat(100));
-  await expectReadAfter(bob, id, () => chat.press(/^Go to the end/));
+  await expectReadAfter(bob, id, () => chat.press(/^Go to the end( \d+)?$/));
 });
 
 // simplex-chat/simplex-chat#2791, signalapp/Signal-Android#5628

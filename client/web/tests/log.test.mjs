@@ -56,7 +56,7 @@ test("a message stays unread while the list of conversations hides the log", asy
   const bob = await Chat.open(phone, `${server.url}?as=bob&to=alice`);
   await alice.send("bob", "one");
   await expectHistory(alice, "bob", ["one"], "read");
-  await bob.press(/^Show conversations/);
+  await bob.press(/^Show conversations( \d+)?$/);
   await bob.page.getByRole("searchbox").waitFor();
   await alice.send("bob", "two");
   await bob.page.getByRole("button", { name: /1 unread.*two/ }).waitFor();

@@ -76,7 +76,7 @@ try {
       await save(`${screen}-${colorScheme}`);
     }
   }
-  await alice.press(/^Show conversations/);
+  await alice.press(/^Show conversations( \d+)?$/);
   await page.getByRole("searchbox").waitFor();
   await save("phone-list");
 } finally {
