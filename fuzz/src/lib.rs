@@ -55,7 +55,8 @@ mod shard_model;
 pub mod state_model;
 mod value_model;
 
-// Only the targets call it, but a dev-dependency cannot be optional.
+// Tells Cargo that this dependency is used. Only the files in `fuzz_targets` need it, but it cannot be
+// a dev-dependency, because those are never optional.
 #[cfg(feature = "libfuzzer")]
 use libfuzzer_sys as _;
 

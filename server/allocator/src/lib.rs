@@ -80,7 +80,7 @@ impl Allocator {
 }
 
 fn collect_free_pages() {
-    // SAFETY: any thread may call this at any time.
+    // SAFETY: `mi_collect` has no preconditions, and is thread-safe.
     unsafe { mi_collect(false) };
 }
 
@@ -204,7 +204,7 @@ mod tests {
     #[test]
     #[cfg(target_os = "linux")]
     fn only_a_small_machine_turns_huge_pages_off_and_only_a_tiny_one_purges_early() {
-        // SAFETY: this reads one word.
+        // SAFETY: `mi_option_get` only reads an option, and checks that it exists.
         let read_purge_delay = || unsafe { libmimalloc_sys::mi_option_get(mi_option_purge_delay) };
         let read_setting = || {
             let status = std::fs::read_to_string("/proc/self/status").unwrap();

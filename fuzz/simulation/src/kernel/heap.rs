@@ -1,7 +1,7 @@
 //! The allocator. Simulated threads get the same addresses in each run of a seed.
 //!
-//! Addresses change what a program does: they seed some hashers, and choose the queues of
-//! `parking_lot`. All other memory, such as that of a line of the log, comes from the system.
+//! Addresses change what a program does: they seed some hashers, and `parking_lot` hashes the address
+//! of a lock to find its waiting threads. All other memory, such as a line of the log, comes from the system.
 
 #![allow(unsafe_code)]
 
