@@ -10,7 +10,8 @@
 //!                                                       └─ it does not: the disk is old, for good
 //! ```
 //! Marks are exchanged once a second. A leader also names the last entry that the node has
-//! acknowledged, which covers the time since the last mark.
+//! acknowledged, which covers the time since the last mark. A restarted node gives a peer no vote and
+//! takes none of its entries until that peer has asked for a mark of the new run.
 //!
 //! The module `file` stores the runs and the marks, and `report` sends them.
 //!
@@ -83,7 +84,9 @@ struct HistoryState {
     is_run_saved: bool,
     /// The peers that have found nothing missing on this disk, in this run.
     checked_by: BTreeSet<NodeId>,
-    /// The peers that were refused since the last exchange, because they have not checked yet.
+    /// The peers that have got a response in this run, and so have a mark of this run.
+    marked_by: BTreeSet<NodeId>,
+    /// The peers that were refused since the last exchange, because a check or a mark is missing.
     refused: BTreeSet<NodeId>,
     /// The peers that have reported an older copy of their disk, with the id of that disk.
     old_peers: BTreeMap<NodeId, [u8; 16]>,
@@ -108,6 +111,7 @@ impl DiskHistory {
             file,
             is_run_saved: false,
             checked_by: BTreeSet::new(),
+            marked_by: BTreeSet::new(),
             refused: BTreeSet::new(),
             old_peers: BTreeMap::new(),
         });
@@ -124,13 +128,27 @@ impl DiskHistory {
         })
     }
 
-    /// Whether this node may exchange votes and entries with `peer`. If not, it asks that peer.
+    /// Whether this node may give `peer` its vote, and take its entries.
+    ///
+    /// The peer needs a mark of this run. Otherwise a short run could acknowledge entries, and the
+    /// peer would later accept a copy from before that run.
     pub(crate) fn admits(&self, peer: NodeId) -> bool {
+        self.is_cleared(peer, |state| &state.marked_by)
+    }
+
+    /// Whether this node may ask `peer` for its vote. A check is enough, because the peer takes a
+    /// mark only by a call of its own, and it may be unable to make one.
+    pub(crate) fn may_ask_for_vote(&self, peer: NodeId) -> bool {
+        self.is_cleared(peer, |state| &state.checked_by)
+    }
+
+    /// Requests an exchange with a peer that is not among the `cleared` ones.
+    fn is_cleared(&self, peer: NodeId, cleared: fn(&HistoryState) -> &BTreeSet<NodeId>) -> bool {
         let state = self.state.read();
         if state.file.is_old {
             return false;
         }
-        if !self.has_earlier_runs || state.checked_by.contains(&peer) {
+        if !self.has_earlier_runs || cleared(&state).contains(&peer) {
             return true;
         }
         drop(state);
@@ -170,7 +188,14 @@ impl DiskHistory {
 
     /// Admits a peer that keeps no marks, such as one of an older release.
     pub(crate) fn admit_unchecked(&self, peer: NodeId) {
-        self.state.write().checked_by.insert(peer);
+        let mut state = self.state.write();
+        state.checked_by.insert(peer);
+        state.marked_by.insert(peer);
+    }
+
+    /// Records that `peer` gets a response to its report. The peer takes its mark from that response.
+    pub(crate) fn record_response(&self, peer: NodeId) {
+        self.state.write().marked_by.insert(peer);
     }
 
     pub(crate) fn take_refused(&self) -> BTreeSet<NodeId> {
@@ -387,6 +412,26 @@ mod tests {
         // Now the copy answers at the member's address, so it is the member.
         tell(&copy, &peer, ReportOrigin::Response);
         assert_eq!(marked_run(), original_run + 1);
+    }
+
+    #[tokio::test]
+    async fn a_restarted_node_admits_only_a_peer_that_has_a_mark_of_its_new_run() {
+        let own_disk = disk(1);
+        let peer = start(2, disk(2)).await;
+        let first_run = start(1, own_disk.clone()).await;
+        tell(&first_run, &peer, ReportOrigin::Response);
+        drop(first_run);
+        let node = start(1, own_disk).await;
+        assert!(!node.may_ask_for_vote(2));
+
+        tell(&node, &peer, ReportOrigin::Request);
+        tell(&peer, &node, ReportOrigin::Response);
+        assert!(node.may_ask_for_vote(2));
+        assert!(!node.admits(2), "the peer has only a mark of the first run");
+
+        tell(&peer, &node, ReportOrigin::Request);
+        node.record_response(2);
+        assert!(node.admits(2));
     }
 
     const DISK: [u8; 16] = [1; 16];

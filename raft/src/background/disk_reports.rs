@@ -115,7 +115,9 @@ impl DiskReports {
 
     pub(crate) fn answer(&self, request: Bytes) -> BoxFuture<'_, Option<Bytes>> {
         Box::pin(async move {
-            Some(self.write_report(self.accept(request, ReportOrigin::Request).await?))
+            let peer = self.accept(request, ReportOrigin::Request).await?;
+            self.history().record_response(peer);
+            Some(self.write_report(peer))
         })
     }
 

@@ -293,7 +293,8 @@ impl Group {
         }
     }
 
-    /// Whether the leader or candidate with this vote has checked this node's disk.
+    /// Whether the leader or candidate with this vote has checked this node's disk, and knows of
+    /// its current run.
     fn admits(&self, vote: &RaftVote) -> bool {
         self.disk_history.admits(vote_parts(vote).1)
     }

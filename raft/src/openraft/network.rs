@@ -214,7 +214,7 @@ impl PeerNetwork {
         timeout: Duration,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         // A candidate votes for itself, so its disk must be checked like that of any voter.
-        let response = if self.factory.disk_history.admits(self.target) {
+        let response = if self.factory.disk_history.may_ask_for_vote(self.target) {
             self.call(request, Some(timeout)).await
         } else {
             Err(TransportError::Unreachable(self.target))
