@@ -1,4 +1,4 @@
-//! A follower returns after its leader has purged the log. Time is paused, so no election comes between.
+//! A follower returns after it has missed entries. Time is paused, so no election comes between.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,18 +13,25 @@ use crate::group::Group;
 use crate::group::checkpoint::{compact_and_purge, must_keep_log, take_checkpoint_and_purge};
 use crate::limits::CATCH_UP_ABSENCE_MAX;
 use crate::openraft::catch_ups::CatchUpPhase;
+use crate::openraft::config::HEARTBEAT_INTERVAL;
 
 const GROUP: u32 = 1;
 
-/// Returns a cluster, the leader of [`GROUP`], and a node that is cut off and needs a snapshot.
-async fn cluster_with_absent_follower() -> (LocalCluster, Arc<Group>, NodeId) {
+/// Returns a cluster, the leader of [`GROUP`], and a follower.
+async fn settled_cluster() -> (LocalCluster, Arc<Group>, NodeId) {
     let nodes = LocalCluster::start_nodes_on(TestNetwork::for_paused_time(), 3).await;
     let cluster = nodes.bootstrap(3).await;
     cluster.tick(GROUP).await;
     // The balancer gives each group its lasting leader.
     sleep(Duration::from_secs(20)).await;
     let leader = cluster.wait_for_leader(GROUP).await;
-    let absent = leader.node_id() % 3 + 1;
+    let follower = leader.node_id() % 3 + 1;
+    (cluster, leader, follower)
+}
+
+/// Returns a cluster, the leader of [`GROUP`], and a node that is cut off and needs a snapshot.
+async fn cluster_with_absent_follower() -> (LocalCluster, Arc<Group>, NodeId) {
+    let (cluster, leader, absent) = settled_cluster().await;
     cluster.network.cut_off(absent);
     assert!(write_and_purge(&cluster, &leader).await);
     (cluster, leader, absent)
@@ -42,6 +49,19 @@ async fn begin_transfer(cluster: &LocalCluster) {
     cluster.network.hold_snapshots(true);
     cluster.network.reconnect_all();
     wait_until("a snapshot is sent", || !cluster.network.snapshots_sent().is_empty()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_is_a_moment_late_gets_its_entries_before_the_next_heartbeat() {
+    let (cluster, leader, late) = settled_cluster().await;
+    // The leader gets the same error from a node that has not started its replica yet.
+    cluster.network.remove_node(late);
+    cluster.tick(GROUP).await;
+    cluster.network.restore_node(cluster.node(late));
+    sleep(HEARTBEAT_INTERVAL / 4).await;
+    let last_entry = |node| cluster.node(node).log().group_state(GROUP).last;
+    assert_eq!(last_entry(late), last_entry(leader.node_id()));
+    cluster.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -125,6 +125,11 @@ impl TestNetwork {
         self.0.lock().nodes.remove(&id);
     }
 
+    /// Undoes [`Self::remove_node`].
+    pub(super) fn restore_node(&self, node: &Node) {
+        self.0.lock().nodes.insert(node.node_id(), node.clone());
+    }
+
     pub(super) fn remove_all_nodes(&self) {
         self.0.lock().nodes.clear();
     }

@@ -39,6 +39,12 @@ pub(crate) const QUORUM_LOSS_PAUSE: Duration = Duration::from_millis(800);
 pub(crate) const VOTE_PAUSE_AFTER_RESTART: Duration = ELECTION_TIMEOUT_MAX;
 /// How long a snapshot may make no progress. Its installation shows none, and may take minutes.
 pub(crate) const INSTALL_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
+/// A leader's pauses before it tries a follower again, in openraft's syntax: they double up to a
+/// second.
+///
+/// The first pauses are short, because a follower is often only a moment late. After a split, each
+/// node starts its new replica by itself, and that node's clients wait until the leader reaches it.
+const REPLICATION_BACKOFF: &str = "4ms 8ms ...1s";
 
 const _: () = assert!(ELECTION_TIMEOUT_MIN.as_millis() > 2 * HEARTBEAT_INTERVAL.as_millis());
 const _: () = assert!(ELECTION_TIMEOUT_MIN.as_millis() > HEARTBEAT_ANSWER_MAX.as_millis());
@@ -103,6 +109,7 @@ pub(crate) fn raft_config(
         enable_leader_restore: Some(false),
         // A reader checks the lease on its own task, without a message to openraft's core.
         enable_local_lease_read: Some(true),
+        backoff: Some(REPLICATION_BACKOFF.to_owned()),
         // The log reader also bounds each message by bytes.
         max_payload_entries: limits::CATCH_UP_PIECE_ENTRIES,
         // The engine's checkpoint is the snapshot. The checkpointer schedules checkpoints by the
