@@ -21,8 +21,8 @@ use crate::sim::invariants::{CheckResult, Violation, check_history, violation};
 use crate::sim::process::{NodeCrash, NodeProcess};
 use crate::sim::value_clients::ValueClients;
 use crate::sim::{
-    DEFAULT_FAULT_MS, assert_some_seed_finds, fault_mix_from_env, format_repeat_command,
-    number_from_env, seeds_from_env,
+    DEFAULT_FAULT_MS, assert_default_seeds_exercise, assert_some_seed_finds, fault_mix_from_env,
+    format_repeat_command, number_from_env, seeds_from_env,
 };
 
 const CELLS: [&str; 3] = ["a", "b", "c"];
@@ -252,7 +252,7 @@ fn cells_keep_every_invariant_under_faults() {
     });
     let groups: Vec<_> = groups.collect();
     println!("groups: {groups:?}");
-    assert!(groups.iter().any(|count| *count > 4), "too few moves to test anything");
+    assert_default_seeds_exercise("moves", groups.iter().any(|count| *count > 4));
 }
 
 #[test]
