@@ -81,14 +81,6 @@ fn seeds_from_env_or(default_count: u64) -> std::ops::Range<u64> {
     first..first + seeds
 }
 
-/// Asserts that the default seeds make enough `events` happen. A few other seeds can have none by
-/// chance, and that is no fault of the product.
-#[track_caller]
-fn assert_default_seeds_exercise(events: &str, has_enough: bool) {
-    let has_other_seeds = seeds_from_env().start != 1;
-    assert!(has_enough || has_other_seeds, "too few {events} to test anything");
-}
-
 /// Asserts that a run finds a planted bug, with `known_seed` or else with one of `seeds`.
 ///
 /// The known seed only saves time. A change of the code can make it miss the bug. Then the output

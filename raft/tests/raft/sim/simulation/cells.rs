@@ -21,8 +21,8 @@ use crate::sim::invariants::{CheckResult, Violation, check_history, violation};
 use crate::sim::process::{NodeCrash, NodeProcess};
 use crate::sim::value_clients::ValueClients;
 use crate::sim::{
-    DEFAULT_FAULT_MS, assert_default_seeds_exercise, assert_some_seed_finds, fault_mix_from_env,
-    format_repeat_command, number_from_env, seeds_from_env,
+    DEFAULT_FAULT_MS, assert_some_seed_finds, fault_mix_from_env, format_repeat_command,
+    number_from_env, seeds_from_env,
 };
 
 const CELLS: [&str; 3] = ["a", "b", "c"];
@@ -30,6 +30,8 @@ const CELLS: [&str; 3] = ["a", "b", "c"];
 const NODES: u64 = 9;
 /// How many seeds are tried for each planted bug.
 const SEEDS_MAX: u64 = 80;
+/// About one seed in four moves no shard, so fewer random seeds may all have no move.
+const SAMPLE_SEEDS_MIN: usize = 10;
 /// Milliseconds between two comparisons of the maps, which have to be copied for that.
 const OWNER_CHECK_INTERVAL_MS: u64 = 4;
 
@@ -252,7 +254,9 @@ fn cells_keep_every_invariant_under_faults() {
     });
     let groups: Vec<_> = groups.collect();
     println!("groups: {groups:?}");
-    assert_default_seeds_exercise("moves", groups.iter().any(|count| *count > 4));
+    let has_moves = groups.iter().any(|count| *count > 4);
+    let is_small_sample = seeds_from_env().start != 1 && groups.len() < SAMPLE_SEEDS_MIN;
+    assert!(has_moves || is_small_sample, "too few moves to test anything");
 }
 
 #[test]

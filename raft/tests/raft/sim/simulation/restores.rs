@@ -17,9 +17,7 @@ use crate::sim::clients::group_of;
 use crate::sim::faults::FaultMix;
 use crate::sim::invariants::{CheckResult, Violation, violation};
 use crate::sim::process::NodeCrash;
-use crate::sim::{
-    assert_default_seeds_exercise, assert_some_seed_finds, format_repeat_command, seeds_from_env,
-};
+use crate::sim::{assert_some_seed_finds, format_repeat_command, seeds_from_env};
 
 const INVARIANT: &str = "positions after restores";
 const RESTORES: u64 = 4;
@@ -181,7 +179,7 @@ fn positions_never_repeat_in_any_order_of_restores() {
         let epochs = run_with_restores(config).unwrap_or_else(|violation| {
             panic!("{violation}\n{}", format_repeat_command("positions_never_repeat", config))
         });
-        assert_default_seeds_exercise("claims", epochs > 0);
+        assert!(epochs > 0, "too few claims to test anything");
     }
 }
 

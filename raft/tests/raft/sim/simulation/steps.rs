@@ -9,8 +9,8 @@ use crate::sim::invariants::{CheckResult, Violation};
 use crate::sim::process::NodeCrash;
 use crate::sim::step_clients::{INVARIANT, StepClients};
 use crate::sim::{
-    assert_default_seeds_exercise, assert_some_seed_finds, fault_mix_from_env,
-    format_repeat_command, number_from_env, seeds_from_env,
+    assert_some_seed_finds, fault_mix_from_env, format_repeat_command, number_from_env,
+    seeds_from_env,
 };
 
 /// How many seeds are tried for each planted bug.
@@ -67,7 +67,7 @@ fn steps_are_strictly_serializable_under_faults() {
         });
     }
     println!("{writes} steps have written");
-    assert_default_seeds_exercise("steps", writes > 10);
+    assert!(writes > 10, "too few steps to test anything");
 }
 
 #[test]

@@ -10,8 +10,8 @@ use crate::sim::invariants::{CheckResult, Violation, replicas, violation};
 use crate::sim::process::NodeCrash;
 use crate::sim::value_clients::ValueClients;
 use crate::sim::{
-    DEFAULT_FAULT_MS, assert_default_seeds_exercise, assert_some_seed_finds, fault_mix_from_env,
-    format_repeat_command, number_from_env, seeds_from_env,
+    DEFAULT_FAULT_MS, assert_some_seed_finds, fault_mix_from_env, format_repeat_command,
+    number_from_env, seeds_from_env,
 };
 
 const INVARIANT: &str = "linearizability of values";
@@ -80,7 +80,7 @@ fn values_are_linearizable_under_faults() {
         }
     }
     println!("found {found}, missing {missing}, applied {applied}, conflicts {conflicts}");
-    assert_default_seeds_exercise("calls", ![found, missing, applied, conflicts].contains(&0));
+    assert!(![found, missing, applied, conflicts].contains(&0), "too few calls to test anything");
 }
 
 #[test]
