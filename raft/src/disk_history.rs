@@ -133,22 +133,25 @@ impl DiskHistory {
     /// The peer needs a mark of this run. Otherwise a short run could acknowledge entries, and the
     /// peer would later accept a copy from before that run.
     pub(crate) fn admits(&self, peer: NodeId) -> bool {
-        self.is_cleared(peer, |state| &state.marked_by)
+        self.admits_if_in(peer, |state| &state.marked_by)
     }
 
-    /// Whether this node may ask `peer` for its vote. A check is enough, because the peer takes a
-    /// mark only by a call of its own, and it may be unable to make one.
+    /// Whether this node may ask `peer` for its vote. The peer must have checked this disk.
+    ///
+    /// The peer needs no mark of this run. To get one, it must call this node, and its link to this
+    /// node may be down.
     pub(crate) fn may_ask_for_vote(&self, peer: NodeId) -> bool {
-        self.is_cleared(peer, |state| &state.checked_by)
+        self.admits_if_in(peer, |state| &state.checked_by)
     }
 
-    /// Requests an exchange with a peer that is not among the `cleared` ones.
-    fn is_cleared(&self, peer: NodeId, cleared: fn(&HistoryState) -> &BTreeSet<NodeId>) -> bool {
+    /// Whether `peer` is in the set that `select` returns. If not, reports are exchanged with that
+    /// peer soon. An old disk admits no peer, and a disk in its first run admits all.
+    fn admits_if_in(&self, peer: NodeId, select: fn(&HistoryState) -> &BTreeSet<NodeId>) -> bool {
         let state = self.state.read();
         if state.file.is_old {
             return false;
         }
-        if !self.has_earlier_runs || cleared(&state).contains(&peer) {
+        if !self.has_earlier_runs || select(&state).contains(&peer) {
             return true;
         }
         drop(state);

@@ -1,4 +1,4 @@
-//! A follower returns after it has missed entries. Time is paused, so no election comes between.
+//! A follower returns after it has missed entries. Time is paused, so the leader never changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,7 +54,7 @@ async fn begin_transfer(cluster: &LocalCluster) {
 #[tokio::test(start_paused = true)]
 async fn a_follower_that_is_a_moment_late_gets_its_entries_before_the_next_heartbeat() {
     let (cluster, leader, late) = settled_cluster().await;
-    // The leader gets the same error from a node that has not started its replica yet.
+    // To the leader, a removed node looks like one that has not started its replica yet.
     cluster.network.remove_node(late);
     cluster.tick(GROUP).await;
     cluster.network.restore_node(cluster.node(late));

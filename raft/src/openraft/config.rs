@@ -39,8 +39,8 @@ pub(crate) const QUORUM_LOSS_PAUSE: Duration = Duration::from_millis(800);
 pub(crate) const VOTE_PAUSE_AFTER_RESTART: Duration = ELECTION_TIMEOUT_MAX;
 /// How long a snapshot may make no progress. Its installation shows none, and may take minutes.
 pub(crate) const INSTALL_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
-/// A leader's pauses before it tries a follower again, in openraft's syntax: they double up to a
-/// second.
+/// How long a leader waits before it retries an unreachable follower. The pause doubles with each
+/// failure, up to a second. The syntax is that of openraft's `Config::backoff`.
 ///
 /// The first pauses are short, because a follower is often only a moment late. After a split, each
 /// node starts its new replica by itself, and that node's clients wait until the leader reaches it.
