@@ -122,6 +122,10 @@ fn run(command: BenchesCommand) -> Result<()> {
         BenchesCommand::PlotFaults(args) => faults::plot_campaigns(&args),
         BenchesCommand::FaultSeed { plan } => faults::run_seed_process(&plan),
         BenchesCommand::ShardTraffic(args) => faults::run_shard_traffic(&args),
-        BenchesCommand::Probe { name, arguments } => rows::run_probe(&name, &arguments),
+        BenchesCommand::Probe { name, arguments } => {
+            // Probes measure memory, so they give it back as a server does.
+            switchboard_allocator::Allocator::start_purging()?;
+            rows::run_probe(&name, &arguments)
+        }
     }
 }

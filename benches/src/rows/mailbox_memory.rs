@@ -5,9 +5,9 @@
 //! - The baseline is a shard whose mailboxes were filled, written to a checkpoint and emptied. It
 //!   includes buffers of the log, recent payloads and memory cached by the allocator, which do not
 //!   depend on the number of messages. The baseline is reported separately, as *fixed*.
-//! - Memory is read after two seconds of light load. The allocator returns freed memory to the
-//!   operating system only when it is called again, at least a second later. An earlier reading
-//!   would therefore include the buffers of the checkpoint.
+//! - Memory is read after three seconds of light load. The allocator returns freed memory to the
+//!   operating system after up to two seconds. An earlier reading would therefore include the
+//!   buffers of the checkpoint.
 //!
 //! Shards remember up to a million message ids for ten minutes. The memory for these ids does not
 //! depend on the number of queued messages. It is reported separately, as *dedup*, and the other
@@ -49,7 +49,7 @@ const BATCH_MESSAGES: u64 = 2_000;
 const WARM_UP_MESSAGES: u64 = 20_000;
 const REDIS_MESSAGES_PER_STREAM: u64 = 10;
 // The light load runs `PAUSES` rounds. Each applies `ENTRIES_PER_PAUSE` entries and then sleeps.
-const PAUSES: u64 = 8;
+const PAUSES: u64 = 12;
 const PAUSE: Duration = Duration::from_millis(250);
 const ENTRIES_PER_PAUSE: u64 = 200;
 /// A user without messages.

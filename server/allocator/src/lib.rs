@@ -12,8 +12,9 @@ use std::time::Duration;
 use std::{io, thread};
 
 use libmimalloc_sys::{
-    mi_collect, mi_free, mi_malloc, mi_malloc_aligned, mi_option_purge_delay,
-    mi_option_set_default, mi_realloc, mi_realloc_aligned, mi_zalloc, mi_zalloc_aligned,
+    mi_collect, mi_free, mi_malloc, mi_malloc_aligned, mi_option_arena_purge_min_size,
+    mi_option_arena_purge_mult, mi_option_purge_delay, mi_option_set_default, mi_realloc,
+    mi_realloc_aligned, mi_zalloc, mi_zalloc_aligned,
 };
 
 use self::recent_blocks::pad;
@@ -27,6 +28,9 @@ pub struct Allocator;
 
 /// mimalloc keeps freed pages for about this long, in case they are needed again.
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
+/// The size of mimalloc's smallest page. By default, it gives back only whole huge pages, so one live
+/// block would hold 2 MiB.
+const PURGE_KIB_MIN: c_long = 64;
 
 /// With huge pages, each thread takes megabytes for each size of block that it has used. A machine with
 /// up to this much memory cannot afford that, and its data is too small to gain much from them.
@@ -69,6 +73,12 @@ impl Allocator {
     ///
     /// If the system refuses the thread.
     pub fn start_purging() -> io::Result<()> {
+        // SAFETY: each call stores one word, and mimalloc works with its old and its new value.
+        unsafe {
+            // By default, a free page stays for four times the purge delay.
+            mi_option_set_default(mi_option_arena_purge_mult, 1);
+            mi_option_set_default(mi_option_arena_purge_min_size, PURGE_KIB_MIN);
+        }
         let purge = || loop {
             thread::sleep(PURGE_INTERVAL);
             // mimalloc ignores the call of a thread that has never allocated.
@@ -219,6 +229,43 @@ mod tests {
         assert_eq!(read_purge_delay() as u128, PURGE_INTERVAL.as_millis());
         Allocator::fit_to_machine(TINY_MACHINE_BYTES);
         assert_eq!(read_purge_delay(), TINY_MACHINE_PURGE_DELAY_MS);
+    }
+
+    #[test]
+    fn a_free_page_stays_for_one_purge_delay() {
+        Allocator::start_purging().unwrap();
+        // SAFETY: `mi_option_get` only reads an option, and checks that it exists.
+        assert_eq!(unsafe { libmimalloc_sys::mi_option_get(mi_option_arena_purge_mult) }, 1);
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn free_memory_between_live_blocks_goes_back_to_the_system() {
+        const BLOCK_KIB: usize = 640;
+        const BLOCKS: usize = 200;
+        let read_resident_kib = || {
+            let status = std::fs::read_to_string("/proc/self/status").unwrap();
+            let line = status.lines().find(|line| line.starts_with("RssAnon:")).unwrap();
+            line.split_whitespace().nth(1).unwrap().parse::<usize>().unwrap()
+        };
+        let layout = Layout::from_size_align(BLOCK_KIB << 10, 1).unwrap();
+        // SAFETY: the size is not 0, and each block is given back once, with its layout.
+        let free = |block: &*mut u8| unsafe { Allocator.dealloc(*block, layout) };
+        Allocator::start_purging().unwrap();
+        // SAFETY: as above.
+        let blocks = Vec::from_iter((0..BLOCKS).map(|_| unsafe { Allocator.alloc(layout) }));
+        // SAFETY: each block has this size.
+        blocks.iter().for_each(|block| unsafe { block.write_bytes(1, layout.size()) });
+        let full_kib = read_resident_kib();
+
+        blocks.iter().step_by(2).for_each(free);
+        let freed_kib = BLOCKS / 2 * BLOCK_KIB;
+        let began = std::time::Instant::now();
+        while read_resident_kib() > full_kib - freed_kib / 2 {
+            assert!(began.elapsed() < 60 * PURGE_INTERVAL, "the process keeps its free memory");
+            thread::sleep(PURGE_INTERVAL / 10);
+        }
+        blocks.iter().skip(1).step_by(2).for_each(free);
     }
 
     #[test]
