@@ -69,7 +69,9 @@ jobs:
       - name: Attach all files to the release
         env:
           GH_TOKEN: ${{ github.token }}
+          # A tag such as v0.8.0-rc.1 must not become the latest release.
+          IS_PRERELEASE: ${{ contains(github.ref_name, '-') }}
         run: |
           packaging/release-notes "$GITHUB_REF_NAME" >target/notes.md
           gh release create "$GITHUB_REF_NAME" --verify-tag --title "Switchboard ${GITHUB_REF_NAME#v}" \
-            --notes-file target/notes.md target/packages/*
+            --prerelease="$IS_PRERELEASE" --notes-file target/notes.md target/packages/*

@@ -23,8 +23,9 @@ fn find_newest_release(changelog: &str) -> Vec<u32> {
 fn the_binary_has_the_version_of_the_newest_release_or_is_ahead_of_it() {
     let changelog = read("CHANGELOG.md");
     let newest = find_newest_release(&changelog);
-    let own = parse_version(VERSION).unwrap();
-    if changelog.contains("\n## Unreleased\n") {
+    let (numbers, prerelease) = VERSION.split_once('-').unwrap_or((VERSION, ""));
+    let own = parse_version(numbers).unwrap();
+    if changelog.contains("\n## Unreleased\n") || !prerelease.is_empty() {
         assert!(own > newest, "raise the version {VERSION}, which is released");
     } else {
         assert_eq!(own, newest);
