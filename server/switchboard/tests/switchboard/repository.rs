@@ -1,6 +1,7 @@
 //! Checks of the repository itself: its structure, its documentation and its generated files.
 
 mod alarms;
+mod benchmarks;
 mod dependencies;
 mod documentation;
 mod metrics;
@@ -14,8 +15,19 @@ mod web_client;
 
 use std::path::{Path, PathBuf};
 
+use cargo_metadata::{Metadata, MetadataCommand};
+
 fn repository_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap()
+}
+
+fn read_cargo_metadata() -> Metadata {
+    MetadataCommand::new()
+        .manifest_path(repository_root().join("Cargo.toml"))
+        // Dependencies are not resolved, because that could need the network.
+        .no_deps()
+        .exec()
+        .expect("cargo metadata")
 }
 
 /// True for the folders of Git, of builds, and of the caches of tools.

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
+use cargo_metadata::DependencyKind;
+
+use super::read_cargo_metadata;
 
 /// For each crate, the workspace crates allowed in its `[dependencies]`. Names omit the prefix
 /// `switchboard-`.
@@ -136,15 +138,6 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
 /// synchronous.
 const FORBIDDEN_IN_ENGINE: &[&str] =
     &["tokio", "tonic", "prost", "openraft", "chrono", "rand", "metrics"];
-
-fn read_cargo_metadata() -> Metadata {
-    MetadataCommand::new()
-        .manifest_path(concat!(env!("CARGO_MANIFEST_DIR"), "/../../Cargo.toml"))
-        // Dependencies are not resolved, because that could need the network.
-        .no_deps()
-        .exec()
-        .expect("cargo metadata")
-}
 
 /// Returns each crate's dependencies, excluding dev-dependencies, and the names of the workspace
 /// members.

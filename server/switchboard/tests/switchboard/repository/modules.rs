@@ -7,8 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use cargo_metadata::MetadataCommand;
 use syn::{Item, UseTree, Visibility};
+
+use super::read_cargo_metadata;
 
 /// The path of a module below its crate's root.
 type ModulePath = Vec<String>;
@@ -257,11 +258,7 @@ fn an_outline_has_imports_and_paths_but_no_comments_or_tests() {
 
 #[test]
 fn modules_of_one_folder_import_each_other_in_one_direction() {
-    let metadata = MetadataCommand::new()
-        .manifest_path(concat!(env!("CARGO_MANIFEST_DIR"), "/../../Cargo.toml"))
-        .no_deps()
-        .exec()
-        .unwrap();
+    let metadata = read_cargo_metadata();
     let mut cycles = Vec::new();
     for package in metadata.workspace_packages() {
         let target = package.targets.iter().find(|it| it.is_lib() || it.is_cdylib() || it.is_bin());
