@@ -144,8 +144,8 @@ impl DiskHistory {
         self.admits_if_in(peer, |state| &state.checked_by)
     }
 
-    /// Whether `peer` is in the set that `select` returns. If not, reports are exchanged with that
-    /// peer soon. An old disk admits no peer, and a disk in its first run admits all.
+    /// Admits `peer` if it is in the set that `select` returns. Otherwise this node soon exchanges
+    /// reports with it. An old disk admits no peer, and a disk in its first run admits all.
     fn admits_if_in(&self, peer: NodeId, select: fn(&HistoryState) -> &BTreeSet<NodeId>) -> bool {
         let state = self.state.read();
         if state.file.is_old {

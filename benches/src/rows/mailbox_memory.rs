@@ -5,8 +5,8 @@
 //! - The baseline is a shard whose mailboxes were filled, written to a checkpoint and emptied. It
 //!   includes buffers of the log, recent payloads and memory cached by the allocator, which do not
 //!   depend on the number of messages. The baseline is reported separately, as *fixed*.
-//! - Memory is read after three seconds of light load. The allocator returns freed memory to the
-//!   operating system after up to two seconds. An earlier reading would therefore include the
+//! - Memory is read after three seconds of light load. As in a server, a thread returns freed
+//!   memory to the operating system within two seconds. An earlier reading would include the
 //!   buffers of the checkpoint.
 //!
 //! Shards remember up to a million message ids for ten minutes. The memory for these ids does not

@@ -28,8 +28,8 @@ pub struct Allocator;
 
 /// mimalloc keeps freed pages for about this long, in case they are needed again.
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
-/// The size of mimalloc's smallest page. By default, it gives back only whole huge pages, so one live
-/// block would hold 2 MiB.
+/// The smallest free range that goes back to the system. mimalloc's default is a whole huge page, so
+/// one live block would keep 2 MiB resident.
 const PURGE_KIB_MIN: c_long = 64;
 
 /// With huge pages, each thread takes megabytes for each size of block that it has used. A machine with
@@ -75,7 +75,7 @@ impl Allocator {
     pub fn start_purging() -> io::Result<()> {
         // SAFETY: each call stores one word, and mimalloc works with its old and its new value.
         unsafe {
-            // By default, a free page stays for four times the purge delay.
+            // mimalloc multiplies the purge delay by this factor, which is 4 by default.
             mi_option_set_default(mi_option_arena_purge_mult, 1);
             mi_option_set_default(mi_option_arena_purge_min_size, PURGE_KIB_MIN);
         }
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_free_page_stays_for_one_purge_delay() {
+    fn the_purge_delay_is_not_multiplied() {
         Allocator::start_purging().unwrap();
         // SAFETY: `mi_option_get` only reads an option, and checks that it exists.
         assert_eq!(unsafe { libmimalloc_sys::mi_option_get(mi_option_arena_purge_mult) }, 1);
@@ -249,12 +249,12 @@ mod tests {
             line.split_whitespace().nth(1).unwrap().parse::<usize>().unwrap()
         };
         let layout = Layout::from_size_align(BLOCK_KIB << 10, 1).unwrap();
-        // SAFETY: the size is not 0, and each block is given back once, with its layout.
+        // SAFETY: each block is freed once, with the layout of its allocation.
         let free = |block: &*mut u8| unsafe { Allocator.dealloc(*block, layout) };
         Allocator::start_purging().unwrap();
-        // SAFETY: as above.
+        // SAFETY: the layout's size is not 0.
         let blocks = Vec::from_iter((0..BLOCKS).map(|_| unsafe { Allocator.alloc(layout) }));
-        // SAFETY: each block has this size.
+        // SAFETY: each block was allocated with `layout.size()` bytes.
         blocks.iter().for_each(|block| unsafe { block.write_bytes(1, layout.size()) });
         let full_kib = read_resident_kib();
 
