@@ -8,7 +8,7 @@ import { once } from "node:events";
 import { readFile } from "node:fs/promises";
 import { createServer } from "node:https";
 import { buffer } from "node:stream/consumers";
-import ece from "http_ece";
+import { decrypt } from "http_ece";
 import { Chat, launchProfile, problems, testInChromium as test } from "./browser.mjs";
 import { openDevice } from "./node_device.mjs";
 import { eventually, newDirectory, run, Server } from "./server.mjs";
@@ -27,7 +27,7 @@ async function startPushService() {
   };
   const wakeUps = [];
   const service = createServer({ cert, key }, async (request, response) => {
-    const data = ece.decrypt(await buffer(request), { privateKey, authSecret: keys.auth });
+    const data = decrypt(await buffer(request), { privateKey, authSecret: keys.auth });
     wakeUps.push({ data: data.toString(), authorization: request.headers.authorization });
     response.writeHead(201).end();
   });
