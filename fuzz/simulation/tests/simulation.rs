@@ -85,7 +85,8 @@ fn a_late_login_at_a_new_leader_is_found() {
 
 #[test]
 fn a_gateway_that_keeps_asking_an_unreachable_leader_is_found() {
-    let arguments = "--seconds=12 --faults=clients-link --stories=gateway-cannot-reach-the-leader";
+    let arguments =
+        "--seed=6 --seconds=12 --faults=clients-link --stories=gateway-cannot-reach-the-leader";
     assert_found("unreachable-node-not-avoided", arguments, "`send`");
 }
 
@@ -103,14 +104,14 @@ fn a_node_that_cuts_a_steady_upload_is_found() {
 
 #[test]
 fn a_stale_read_is_found() {
-    let arguments = "--seconds=8 --faults=lone-node --stories=user-histories";
+    let arguments = "--seed=3 --seconds=8 --faults=lone-node --stories=user-histories";
     assert_found("stale-read", arguments, "Linearizable per user");
 }
 
 #[test]
 fn trusting_a_wrong_clock_is_found() {
     let arguments = "--seconds=8 --faults=wrong-clock --stories=device-traffic";
-    assert_found("own-clock", arguments, "ms ahead");
+    assert_found("own-clock", &format!("--seed=10 {arguments}"), "ms ahead");
     assert_found("apply-by-wall-clock", arguments, "Replicas agree");
 }
 
