@@ -7,7 +7,8 @@
 //! - [`event_loops`] keeps the work of a message on one thread.
 //! - [`http_client`] sends requests to other servers. [`url`] checks their URLs.
 //!   [`redis_protocol`] encodes commands for a Redis server, and reads its replies.
-//! - [`FileChanges`] tells when files have to be read again.
+//! - [`FileChanges`] tells when files have to be read again. [`refuse_comments`] checks a file of
+//!   secrets.
 //! - [`Readiness`] says whether a server can serve, for health checks over HTTP and gRPC.
 //! - [`Shutdown`] ends a server gracefully. [`tasks`] starts background tasks.
 //! - [`open_files`] raises the limit of open files.
@@ -32,6 +33,7 @@ pub mod metrics;
 pub mod open_files;
 pub mod redis_protocol;
 pub mod shared_settings;
+mod secret_file;
 mod signals;
 pub mod telemetry;
 pub mod tls;
@@ -42,6 +44,7 @@ use base64::{DecodeError, Engine as _, engine::general_purpose::STANDARD_NO_PAD}
 
 pub use announce::{announce, notify_service_manager, ready};
 pub use file_changes::FileChanges;
+pub use secret_file::{CommentInSecrets, refuse_comments};
 pub use signals::shut_down_on_signals;
 pub use switchboard_service::{
     BindError, Readiness, Shutdown, bind, budget, connections, event_loops, port_probe, rpcs, tasks,

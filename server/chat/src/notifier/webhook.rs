@@ -37,6 +37,7 @@ use hyper::{
 };
 use serde::Serialize;
 use switchboard_api::v1::DeviceRef;
+use switchboard_process::{CommentInSecrets, refuse_comments};
 use uuid::Uuid;
 
 use super::{
@@ -155,6 +156,9 @@ pub enum SecretsError {
          {STANDARD_KEY_BYTES_MAX} bytes in base64"
     )]
     Standard,
+    /// A line looks like a comment.
+    #[error(transparent)]
+    Comment(#[from] CommentInSecrets),
     /// There are too many secrets.
     #[error("has more than {SECRETS_MAX} secrets: remove old ones")]
     Many,
@@ -171,6 +175,7 @@ const SECRETS_MAX: usize = 2;
 impl WebhookSecrets {
     /// Reads one secret from each line. Ignores empty lines and surrounding white space.
     pub(crate) fn parse(text: &str) -> Result<Self, SecretsError> {
+        refuse_comments(text)?;
         let lines: Vec<_> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
         if lines.is_empty() {
             return Err(SecretsError::Empty);
@@ -300,5 +305,7 @@ mod tests {
         assert_eq!(parse("short"), Some(SecretsError::Short));
         assert_eq!(parse(&format!("whsec_{SECRET}_")), Some(SecretsError::Standard));
         assert_eq!(parse(&format!("{SECRET}\n").repeat(3)), Some(SecretsError::Many));
+        let commented = format!("{SECRET}\n# The secret of the webhook for wake-ups");
+        assert_eq!(parse(&commented), Some(CommentInSecrets { line: 2 }.into()));
     }
 }

@@ -22,7 +22,10 @@ use object_store::{
     path::Path,
 };
 use parking_lot::Mutex;
-use switchboard_process::http_client::{HttpClient, tls_config};
+use switchboard_process::{
+    http_client::{HttpClient, tls_config},
+    refuse_comments,
+};
 use switchboard_transport::read_text_file;
 use tokio::{sync::OnceCell, task::spawn_blocking};
 
@@ -199,6 +202,9 @@ impl CredentialFile {
         let text = read_text_file(&self.path).map_err(|it| describe_unreadable(&self.path, &it))?;
         let (parsed, lack) = match self.key_id.clone() {
             Some(key_id) => {
+                refuse_comments(&text).map_err(|comment| {
+                    io::Error::other(format!("{} {comment}", self.path.display()))
+                })?;
                 let secret_key = text.trim().to_owned();
                 (Some(AwsCredential { key_id, secret_key, token: None }), "it is empty")
             }

@@ -1,7 +1,7 @@
 //! Reads the keys that verify login tokens, in the forms in which providers publish them.
 
 use serde_json::Value;
-use switchboard_process::decode_base64;
+use switchboard_process::{CommentInSecrets, decode_base64, refuse_comments};
 use switchboard_transport::{decode_text, normalize_pem};
 use x509_parser::{
     certificate::X509Certificate, prelude::FromDer as _, public_key::RSAPublicKey,
@@ -68,6 +68,9 @@ pub enum LoginKeyFault {
          set `auth_keys` (--auth-keys) for a public key"
     )]
     KeyAsSecret,
+    /// The file for a shared secret has a comment.
+    #[error(transparent)]
+    Comment(#[from] CommentInSecrets),
 }
 
 /// Reads public keys. Skips those that cannot verify tokens, so the result may be empty.
@@ -107,6 +110,10 @@ pub(super) fn read_shared_secret(file: &[u8]) -> Result<Vec<u8>, LoginKeyFault> 
     let has_public_key = read_public_keys(file).is_ok_and(|keys| !keys.is_empty());
     if has_public_key || KEY_MARKERS.into_iter().any(contains) {
         return Err(LoginKeyFault::KeyAsSecret);
+    }
+    // Random bytes are no text, so they have no comments.
+    if let Ok(text) = str::from_utf8(&decoded) {
+        refuse_comments(text)?;
     }
     let secret = decoded.trim_ascii();
     if secret.len() < AUTH_SECRET_BYTES_MIN {
@@ -179,6 +186,8 @@ fn read_pem(text: &str, id: Option<&String>) -> Vec<VerificationKey> {
         let base64 = block.split("-----").nth(1)?;
         decode_base64(&base64.replace("\\n", "").replace([' ', '\t'], "")).ok()
     };
+    // A key that is commented out must not verify tokens, even if it is written on one line.
+    let text: String = text.lines().filter(|line| !line.starts_with('#')).collect();
     let blocks: Vec<Vec<u8>> = text.split(PEM_BEGIN).skip(1).filter_map(decode).collect();
     let is_authority = |der: &[u8]| {
         parse_certificate(der).is_some_and(|authority| {

@@ -205,6 +205,20 @@ async fn a_key_is_read_in_every_spelling_and_never_as_a_secret() {
 }
 
 #[test]
+fn a_comment_is_neither_a_secret_nor_a_key() {
+    let refused = read_shared_secret(b"# Put the secret for login tokens into this file\n");
+    assert!(matches!(refused, Err(LoginKeyFault::Comment(_))), "{refused:?}");
+    assert!(read_shared_secret(&[&b"# "[..], &[0xff; 30]].concat()).is_ok(), "random bytes");
+
+    let [old, new] = [(); 2].map(|()| {
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+        key.public_key_pem().replace('\n', "\\n")
+    });
+    let keys = read_public_keys(format!("# {old}\n{new}").as_bytes()).unwrap();
+    assert_eq!((keys.len(), Ok(keys)), (1, read_public_keys(new.as_bytes())));
+}
+
+#[test]
 fn the_authority_in_a_chain_of_certificates_signs_no_tokens() {
     let [ca_key, key] =
         [(); 2].map(|()| rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());

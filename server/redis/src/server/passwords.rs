@@ -11,6 +11,7 @@ use std::{
 
 use parking_lot::Mutex;
 use switchboard_node::hash_key;
+use switchboard_process::{CommentInSecrets, refuse_comments};
 use switchboard_transport::read_text_file;
 use tokio::time::{Instant, sleep};
 
@@ -45,6 +46,14 @@ pub enum RespPasswordError {
         /// The number of lines that are not empty.
         count: usize,
     },
+    /// A line looks like a comment.
+    #[error("{origin} {comment}")]
+    Comment {
+        /// The setting or the variable.
+        origin: &'static str,
+        /// Which line it is.
+        comment: CommentInSecrets,
+    },
     /// There is a file and a variable.
     #[error("both `resp_password_file` and {PASSWORD_VARIABLE} are set: remove one")]
     TwoSources,
@@ -57,7 +66,7 @@ impl RespPasswordError {
     pub fn is_configuration_error(&self) -> bool {
         match self {
             Self::Unreadable(error) => error.kind() == io::ErrorKind::InvalidData,
-            Self::NotUnicode | Self::Count { .. } | Self::TwoSources => true,
+            Self::NotUnicode | Self::Count { .. } | Self::Comment { .. } | Self::TwoSources => true,
         }
     }
 }
@@ -152,6 +161,7 @@ fn warn_of_stray_spaces(origin: &str, text: &str) {
 
 /// Spaces within a line belong to its password.
 fn hash_lines(origin: &'static str, text: &str) -> Result<Vec<PasswordHash>, RespPasswordError> {
+    refuse_comments(text).map_err(|comment| RespPasswordError::Comment { origin, comment })?;
     let hashes = Vec::from_iter(text.lines().filter(|line| !line.trim().is_empty()).map(hash_key));
     match hashes.len() {
         1..=RESP_PASSWORDS_MAX => Ok(hashes),

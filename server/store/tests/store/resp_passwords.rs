@@ -49,6 +49,7 @@ async fn a_file_without_one_or_two_passwords_stops_the_start_and_is_not_shown() 
         (None, "cannot read"),
         (Some(" \n"), "has 0 passwords"),
         (Some("s3cret\nb\nc"), "has 3 passwords"),
+        (Some("# s3cret of Redis\nword"), "`resp_password_file` has a comment in line 1"),
     ] {
         content.into_iter().for_each(|content| std::fs::write(&file, content).unwrap());
         let config = StoreConfig {

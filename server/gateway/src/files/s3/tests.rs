@@ -191,6 +191,7 @@ async fn rotated_credentials_are_used_at_once_and_a_half_written_file_is_not() {
 
     let test = TestBucket::start(FakeS3::default()).await;
     test.rotate("rotated\n").await;
+    test.rotate("# a comment is no secret\n").await;
     let used = test.bucket.objects.credentials().get_credential().await.unwrap();
     assert_eq!(used.secret_key, "rotated");
 }
