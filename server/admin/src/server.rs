@@ -325,21 +325,23 @@ impl StoreServer {
         }
     }
 
-    /// Makes sure that the file contains a valid key. If it does not, creates a key with the
-    /// default scopes and writes it to the file, which only the owner can read.
+    /// Returns the valid key in the file. If there is none, creates a key with the default scopes
+    /// and writes it to the file, which only the owner can read.
     ///
     /// # Errors
     /// See [`ApiKeyFileError`].
-    pub async fn ensure_api_key(&self, name: &str, path: &Path) -> Result<(), ApiKeyFileError> {
+    pub async fn ensure_api_key(&self, name: &str, path: &Path) -> Result<String, ApiKeyFileError> {
         let found = read_text_file(path).unwrap_or_default();
         if check_api_key(&self.store.replicas, found.trim()).is_some() {
-            return Ok(());
+            return Ok(found.trim().to_owned());
         }
         let request = v1::CreateApiKeyRequest { name: name.to_owned(), ..Default::default() };
         let created = self.admin.api_keys.create_api_key(request).await;
         let refused = |status: tonic::Status| ApiKeyFileError::Refused(status.message().to_owned());
-        replace_key_file(path, &created.map_err(refused)?.secret)
-            .map_err(|source| ApiKeyFileError::File { path: path.to_owned(), source })
+        let key = created.map_err(refused)?.secret;
+        replace_key_file(path, &key)
+            .map_err(|source| ApiKeyFileError::File { path: path.to_owned(), source })?;
+        Ok(key)
     }
 }
 

@@ -1,7 +1,9 @@
-//! Who calls the API: the holder of a key, or the console on the node's own machine.
+//! Who calls the API: the holder of a key, or the console without one.
 //!
-//! Routes under `/v1/` always need a key, because a proxy on the same machine may pass them on from
-//! anywhere. The routes that the console needs are repeated under [`LOCAL_PREFIX`], without a key.
+//! Routes under `/v1/` always need a key. A node that listens on loopback serves [`KEYLESS_PATHS`]
+//! under [`LOCAL_PREFIX`] too, without a key. A proxy may pass these on from anywhere, and the node
+//! cannot tell. So they change nothing, and show no key, value or user.
+//!
 //! A browser on the machine also runs the pages of strangers, so these checks keep them out:
 //!
 //! | a foreign page tries | it fails because |
@@ -22,29 +24,25 @@ use switchboard_node::{Replicas, Scope, ValidApiKey, api_key_name};
 use crate::{limits::WRONG_KEYS_PER_S, problem::ProblemDetails};
 
 pub(crate) const LOCAL_PREFIX: &str = "/local";
-/// The scopes of the routes under [`LOCAL_PREFIX`].
-pub(crate) const LOCAL_SCOPES: &[Scope] =
-    &[Scope::ReadCluster, Scope::ReadUsers, Scope::OperateCluster, Scope::Values];
+/// The routes that show the state of the cluster.
+const KEYLESS_PATHS: [&str; 3] = ["/v1/cluster", "/v1/cluster/overview", "/v1/cluster/plans"];
 
 const CONSOLE_HEADER: &str = "switchboard-console";
-/// Headers that show that a proxy has passed a request on.
-const PROXY_HEADERS: [&str; 5] =
-    ["forwarded", "via", "x-forwarded-for", "x-forwarded-host", "x-real-ip"];
 
-/// The authenticated sender of a request.
+/// The admitted sender of a request.
 #[derive(Clone, Copy, Debug)]
 pub enum ApiCaller {
     /// The holder of an API key.
     Key(ValidApiKey),
-    /// The console on the node's own machine.
-    Local(LocalAccess),
+    /// The console before its operator has signed in.
+    Keyless,
 }
 
 impl ApiCaller {
     pub fn key_id(&self) -> Option<String> {
         match self {
             Self::Key(key) => Some(key.id()),
-            Self::Local(_) => None,
+            Self::Keyless => None,
         }
     }
 
@@ -52,7 +50,7 @@ impl ApiCaller {
     pub fn name(&self, replicas: &Replicas) -> String {
         match self {
             Self::Key(key) => api_key_name(replicas, key),
-            Self::Local(_) => "local user".to_owned(),
+            Self::Keyless => "a caller without a key".to_owned(),
         }
     }
 
@@ -65,7 +63,7 @@ impl ApiCaller {
     pub fn allows(&self, scope: Scope) -> bool {
         match self {
             Self::Key(key) => key.allows(scope),
-            Self::Local(access) => access.scopes.contains(&scope),
+            Self::Keyless => false,
         }
     }
 
@@ -75,48 +73,40 @@ impl ApiCaller {
     }
 }
 
-/// What the console may do without a key.
+/// Decides whether the console may see the state of the cluster without a key.
 #[derive(Clone, Copy, Debug)]
 pub struct LocalAccess {
-    scopes: &'static [Scope],
+    is_on_loopback: bool,
 }
 
 impl LocalAccess {
-    /// Without certificates, the gRPC port gives every process on the machine the rights of an
-    /// operator, so a key would protect nothing. With certificates it does not, so users' data and
-    /// actions need a key.
-    pub fn new(http_address: SocketAddr, has_certificates: bool) -> Self {
-        let scopes: &[Scope] = match (http_address.ip().is_loopback(), has_certificates) {
-            (false, _) => &[],
-            (true, true) => &[Scope::ReadCluster],
-            (true, false) => LOCAL_SCOPES,
-        };
-        Self { scopes }
+    pub fn new(http_address: SocketAddr) -> Self {
+        Self { is_on_loopback: http_address.ip().is_loopback() }
     }
 
-    /// Checks a request that has no key.
+    /// Checks a request under [`LOCAL_PREFIX`].
     pub(crate) fn admit(
         self,
         headers: &HeaderMap,
+        path: &str,
         scope: Scope,
     ) -> Result<ApiCaller, ProblemDetails> {
+        if !KEYLESS_PATHS.contains(&path) {
+            return Err(ProblemDetails::scope_needs_key(scope.name()));
+        }
         let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or_default());
         let host = text(header::HOST).unwrap_or_default();
         let is_own_origin = |origin: &str| origin.strip_prefix("http://") == Some(host);
-        let cause = if self.scopes.is_empty() {
+        let cause = if !self.is_on_loopback {
             "this node listens beyond loopback"
         } else if !is_loopback_host(host) {
             "the request is not addressed to `localhost` or a loopback address"
-        } else if PROXY_HEADERS.iter().any(|name| headers.contains_key(*name)) {
-            "the request has come through a proxy"
-        } else if !headers.contains_key(CONSOLE_HEADER)
-            || !text(header::ORIGIN).is_none_or(is_own_origin)
-        {
+        } else if !headers.contains_key(CONSOLE_HEADER) {
             "the request does not come from the console"
-        } else if self.scopes.contains(&scope) {
-            return Ok(ApiCaller::Local(self));
+        } else if !text(header::ORIGIN).is_none_or(is_own_origin) {
+            "the request comes from a page at another address"
         } else {
-            return Err(ProblemDetails::scope_needs_key(scope.name()));
+            return Ok(ApiCaller::Keyless);
         };
         Err(ProblemDetails::not_local(cause))
     }
@@ -178,23 +168,16 @@ mod tests {
     }
 
     #[test]
-    fn the_address_and_certificates_decide_what_needs_no_key() {
+    fn only_a_node_on_loopback_shows_its_state_without_a_key() {
         let mut headers = HeaderMap::new();
         headers.insert(header::HOST, HeaderValue::from_static("localhost"));
         headers.insert(CONSOLE_HEADER, HeaderValue::from_static("1"));
-        let admitted = |address: &str, has_certificates| {
-            let access = LocalAccess::new(address.parse().unwrap(), has_certificates);
-            let scopes = Scope::ALL.into_iter();
-            let scopes = scopes.filter(|scope| access.admit(&headers, *scope).is_ok());
-            scopes.map(Scope::name).collect::<Vec<_>>().join(" ")
+        let is_admitted = |address: &str| {
+            let access = LocalAccess::new(address.parse().unwrap());
+            access.admit(&headers, "/v1/cluster", Scope::ReadCluster).is_ok()
         };
-        assert_eq!(
-            admitted("127.0.0.1:1", false),
-            "users:read cluster:read cluster:operate values"
-        );
-        assert_eq!(admitted("[::1]:1", true), "cluster:read");
-        assert_eq!(admitted("0.0.0.0:1", false), "");
-        assert_eq!(admitted("10.0.0.1:1", true), "");
+        assert!(is_admitted("127.0.0.1:1") && is_admitted("[::1]:1"));
+        assert!(!is_admitted("0.0.0.0:1") && !is_admitted("10.0.0.1:1"));
     }
 
     #[test]

@@ -50,7 +50,7 @@ use tokio::time::timeout;
 
 use self::{
     body::{RequestBody, read_body},
-    caller::{LOCAL_PREFIX, LOCAL_SCOPES, WrongKeyCounter},
+    caller::{LOCAL_PREFIX, WrongKeyCounter},
     load::AnsweredRequest,
     messages::UuidRecipients,
 };
@@ -89,7 +89,7 @@ struct RequestGuard {
     budget: Arc<ClientBudget>,
 }
 
-/// Builds the router for the paths under `/v1`, and for those that the console repeats under
+/// Builds the router for the paths under `/v1`, and for the console's calls without a key under
 /// `/local`. It serves the routes for back ends and `further_routes`.
 pub fn http_router(
     values: &Arc<NodeValues>,
@@ -124,11 +124,9 @@ pub fn http_router(
         let served = route.clone();
         let serve = move |request| guard.clone().serve(served.clone(), request);
         let method = MethodFilter::try_from(route.method.clone()).unwrap_or(MethodFilter::GET);
-        // The console has routes of its own for values, which are audited.
-        if LOCAL_SCOPES.contains(&route.scope) && !route.path.starts_with("/v1/values") {
-            let path = format!("{LOCAL_PREFIX}{}", route.path);
-            router = router.route(&path, on(method, serve.clone()));
-        }
+        // Most of these are refused, with an error that names the scope to get a key for.
+        let local_path = format!("{LOCAL_PREFIX}{}", route.path);
+        router = router.route(&local_path, on(method, serve.clone()));
         router = router.route(route.path, on(method, serve));
     }
     router.method_not_allowed_fallback(async || ProblemDetails::method_not_allowed())
@@ -166,7 +164,7 @@ impl RequestGuard {
     async fn answer(&self, route: &BoundRoute, request: Request) -> Result<Bytes, ProblemDetails> {
         let (head, body) = request.into_parts();
         let (path, caller) = match head.uri.path().strip_prefix(LOCAL_PREFIX) {
-            Some(path) => (path, self.local_access.admit(&head.headers, route.scope)),
+            Some(path) => (path, self.local_access.admit(&head.headers, route.path, route.scope)),
             None => (head.uri.path(), self.authenticate(&head.headers, route.scope)),
         };
         let caller = caller.and_then(|caller| admit_connection(&head, route).map(|()| caller));

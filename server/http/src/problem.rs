@@ -112,10 +112,13 @@ impl ProblemDetails {
         Self::new(StatusCode::UNAUTHORIZED, reasons::UNAUTHENTICATED, detail)
     }
 
+    /// A request without a key asks for more than the state of the cluster.
     pub(crate) fn scope_needs_key(scope: &str) -> Self {
-        let detail =
-            format!("this cluster has certificates: use an API key with the scope `{scope}`");
-        Self::new(StatusCode::FORBIDDEN, reasons::MISSING_SCOPE, detail)
+        let detail = format!(
+            "this route needs an API key: create one with `switchboard key create NAME --scope \
+             {scope}`, and sign in with it, or send it to the same path without `/local`"
+        );
+        Self::new(StatusCode::UNAUTHORIZED, reasons::UNAUTHENTICATED, detail)
     }
 
     pub(crate) fn slow_body() -> Self {

@@ -68,7 +68,7 @@ async function showPlan(action, warning) {
     warning && notice("warning", warning),
     planTable(current.plan),
     current.plan.notes.map((note) => element("p", {}, withCode(toSentence(note)))),
-    !canConfirm && notice("warning", "to do this, use a key with the scope `cluster:operate`"),
+    !canConfirm && notice("warning", "to do this, sign in with the scope `cluster:operate`"),
   ];
   showContent(content, { canConfirm });
 }

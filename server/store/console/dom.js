@@ -76,6 +76,9 @@ export const hint = (...children) => element("p.faint", {}, children);
 export const withCode = (text) =>
   text.split("`").map((part, at) => (at % 2 ? element("code", {}, part) : part));
 
+/** @param {string} scope */
+export const scopeHint = (scope) => hint(withCode(`Sign in with the scope \`${scope}\` to see this.`));
+
 /** @param {Error} error */
 export const failure = (error) => element("p.critical", {}, withCode(toSentence(error.message)));
 

@@ -1,6 +1,6 @@
 /** Finding keys by prefix, and showing or deleting one. */
 import { request } from "./api.js";
-import { element, failure, find, hint, table, update, withCode } from "./dom.js";
+import { element, failure, find, hint, scopeHint, table, update } from "./dom.js";
 import { formatBytes, formatCount, formatData, formatDuration } from "./format.js";
 
 /**
@@ -109,7 +109,7 @@ export function setUpKeys(getOverview) {
   find("find-keys").addEventListener("submit", (event) => {
     event.preventDefault();
     if (!getOverview().scopes.includes("values")) {
-      return update(find("keys"), hint(withCode("This needs a key with the scope `values`.")));
+      return update(find("keys"), scopeHint("values"));
     }
     const [prefix, namespace, user] = ["prefix", "namespace", "owner"].map((id) =>
       find(id).value.toWellFormed(),

@@ -1,6 +1,6 @@
 /** What is busy: shards, keys, users and clients, and the slowest calls. */
 import { request } from "./api.js";
-import { element, failure, find, hint, table, update, withCode } from "./dom.js";
+import { element, failure, find, hint, scopeHint, table, update } from "./dom.js";
 import { formatData, formatLatency, formatNumber, formatTime } from "./format.js";
 
 /** Each request asks every node. */
@@ -36,8 +36,6 @@ const ROWS_MAX = 5;
  */
 
 let nextRequestAt = 0;
-/** The scopes of the caller for whom the load is shown. */
-let shownScopes = "";
 
 /** @param {string | undefined} text @param {string | undefined} base64 */
 const nameOf = (text, base64) =>
@@ -82,13 +80,7 @@ const part = (title, columns, rows) =>
   );
 
 /** @param {string} title @param {string} scope */
-const hiddenPart = (title, scope) =>
-  element(
-    "div",
-    {},
-    element("h3", {}, title),
-    hint(withCode(`Sign in with the scope \`${scope}\` to see them.`)),
-  );
+const hiddenPart = (title, scope) => element("div", {}, element("h3", {}, title), scopeHint(scope));
 
 /** @param {Load} load */
 function shardsPart({ shards }) {
@@ -161,17 +153,9 @@ function describeLoad(load) {
 
 /** Asks again if the load is old enough. @param {{scopes: string[]}} overview */
 export async function refreshLoad({ scopes }) {
-  const caller = scopes.join();
-  if (caller !== shownScopes) {
-    // Keys must not stay on the page for a caller who may not read them.
-    shownScopes = caller;
-    nextRequestAt = 0;
-    update(find("load"));
-  }
+  if (!scopes.includes("cluster:read")) return update(find("load"), scopeHint("cluster:read"));
   if (performance.now() < nextRequestAt) return;
   nextRequestAt = Infinity;
-  const content = await request("cluster/load").then(describeLoad, failure);
-  if (caller !== shownScopes) return;
-  update(find("load"), content);
+  update(find("load"), await request("cluster/load").then(describeLoad, failure));
   nextRequestAt = performance.now() + LOAD_PAUSE_MS;
 }

@@ -1,12 +1,12 @@
 /** The operators' console: asks for the overview once a second, and shows it. */
 import { setUpActions } from "./actions.js";
-import { hasKey, POLL_TIMEOUT_MS, request, setKey } from "./api.js";
+import { hasKey, POLL_TIMEOUT_MS, request } from "./api.js";
 import { showAttention, showLostContact } from "./attention.js";
 import { showCharts } from "./charts.js";
 import { find, update } from "./dom.js";
 import { setUpKeys } from "./keys.js";
 import { refreshLoad } from "./load.js";
-import { isLoginShown, setUpLogin, showLogin, showLoginButtons } from "./login.js";
+import { isLoginShown, setUpLogin, showLogin, signOut } from "./login.js";
 import { showMoves } from "./moves.js";
 import { showNodes } from "./nodes.js";
 import { showEvents, showProcesses, showShards } from "./tables.js";
@@ -21,7 +21,6 @@ let isPolling = false;
 
 function show() {
   update(find("viewpoint"), `node ${overview.node}`, hasKey() && ` · ${overview.caller}`);
-  showLoginButtons(overview);
   showAttention(overview);
   showCharts(overview);
   showNodes(overview);
@@ -39,11 +38,11 @@ function show() {
 
 /** @param {import("./api.js").ApiError} error */
 function showFailure(error) {
-  // A proxy that does not pass on the routes without a key answers 404.
-  const refusals = hasKey() ? [401, 403, 429] : [401, 403, 404];
-  if (refusals.includes(error.status)) {
-    showLogin({ error: hasKey() ? error.message : undefined });
-    setKey(null);
+  if (hasKey() && [401, 403, 429].includes(error.status)) {
+    signOut(error.message);
+  } else if (!hasKey() && [401, 403, 404].includes(error.status)) {
+    // A proxy that does not pass on the routes without a key answers 404.
+    showLogin();
   } else {
     showLostContact(overview, error);
   }

@@ -44,10 +44,14 @@ function eventLine({ at_ms, first_at_ms, count, kind, node, text, caller, error 
   ];
 }
 
-export function showEvents({ events }) {
+export function showEvents({ events, scopes }) {
   const items = events.map((event) => element("li", {}, eventLine(event)));
   const list = element("ul.rows.scroller", { tabindex: 0, "aria-label": "The newest first" }, items);
-  update(find("events"), items.length > 0 ? list : hint("Nothing has happened yet."));
+  update(
+    find("events"),
+    items.length > 0 ? list : hint("None."),
+    !scopes.includes("cluster:read") && hint("Sign in to see what operators have done."),
+  );
 }
 
 /** The highest lag of a shard's replicas. Missing answers and a missing leader count as more. */

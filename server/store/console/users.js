@@ -1,7 +1,7 @@
 /** Finding a user, and the deepest mailboxes. */
 import { accessTables } from "./access.js";
 import { request } from "./api.js";
-import { element, failure, find, hint, table, update, withCode } from "./dom.js";
+import { element, failure, find, hint, scopeHint, table, update, withCode } from "./dom.js";
 import { formatBytes, formatCount, formatData, formatDuration, formatNumber } from "./format.js";
 
 /** A search may read every user, so it is repeated less often than the overview. */
@@ -39,8 +39,7 @@ function mailboxTable({ mailboxes, shards_missing }, nowMs) {
 /** Searches again if the list is old enough. */
 export async function refreshMailboxes({ scopes, now_ms }) {
   if (!scopes.includes("users:read")) {
-    nextSearchAt = 0;
-    update(find("mailboxes"), hint(withCode("This needs a key with the scope `users:read`.")));
+    update(find("mailboxes"), scopeHint("users:read"));
   } else if (performance.now() >= nextSearchAt) {
     nextSearchAt = Infinity;
     const show = (answer) => mailboxTable(answer, now_ms);
@@ -83,6 +82,7 @@ async function loadUser(path, overview) {
 }
 
 async function showUser(path, overview) {
+  if (!overview.scopes.includes("users:read")) return update(find("found"), scopeHint("users:read"));
   const lookUp = ++lookUps;
   update(find("found"), hint("Searching…"));
   // Browsers remove these from a path, even if they are percent-encoded.

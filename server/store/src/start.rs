@@ -119,7 +119,7 @@ async fn launch(
     let tasks = server.node().shutdown.background();
     tasks.start("founding", founder, move |founder| founder.run(has_founded_alone));
 
-    let local_access = LocalAccess::new(http_address, config.credentials.are_set());
+    let local_access = LocalAccess::new(http_address);
     let served = serve_http(&mut server, http_listener, local_access, environment.pages);
     if let Err(error) = served.and_then(|()| serve_resp(&mut server, resp)) {
         server.shutdown().await;

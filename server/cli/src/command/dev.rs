@@ -9,7 +9,7 @@ mod config;
 
 use std::{
     env, fs,
-    io::Write as _,
+    io::{self, IsTerminal as _, Write as _},
     net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
 };
@@ -27,7 +27,6 @@ use switchboard_process::{
     telemetry,
     tls::{CertificateAuthority, CertificateError, CertificateRequest, CertificateRole},
 };
-use switchboard_sdk::{Client, ClientOptions};
 use switchboard_store::{Environment, StoreConfig};
 use tempfile::NamedTempFile;
 
@@ -188,11 +187,8 @@ async fn serve(config: &DevConfig, data: &Path) -> Result<(), CommandError> {
         .map_err(|error| gateway_error(&error, ServerLayout::Dev))?;
 
     if config.listen_ws.is_some() {
-        let credentials = config.credentials.load().context("cannot read the certificate")?;
-        let options = ClientOptions::default().with_credentials(credentials);
-        let store = Client::connect(&store_addresses, options).context("cannot call the store")?;
         let push_key = Some(read_vapid_public_key(&vapid_key_file)?);
-        if let Some(servers) = web_chat::Servers::new(&gateway, Some(store), push_key) {
+        if let Some(servers) = web_chat::Servers::new(&gateway, push_key) {
             web_chat_servers.get_or_init(|| servers);
         }
     }
@@ -212,11 +208,12 @@ async fn serve(config: &DevConfig, data: &Path) -> Result<(), CommandError> {
         () = shutdown.triggered() => true,
     };
     if !is_stopping {
-        if let Err(error) = store.ensure_api_key("dev", &data.join(API_KEY_FILE)).await {
+        let api_key = store.ensure_api_key("dev", &data.join(API_KEY_FILE)).await;
+        if let Err(error) = &api_key {
             tracing::warn!(%error, "cannot create an API key for the HTTP API");
         }
         ready();
-        print_instructions(config, data, &listeners, token_key.as_deref());
+        print_instructions(config, data, &listeners, token_key.as_deref(), api_key.ok());
     }
     let failure = tokio::select! {
         reason = RunningServer::wait(&mut store) => Some(format!("the store failed: {reason}")),
@@ -312,6 +309,7 @@ fn print_instructions(
     data: &Path,
     listeners: &[(&'static str, SocketAddr)],
     token_key: Option<&Path>,
+    api_key: Option<String>,
 ) {
     let default = DevConfig::default().listen_tcp;
     let gateway = address_of(listeners, "gateway-tcp").filter(|address| Some(*address) != default);
@@ -330,6 +328,11 @@ fn print_instructions(
             format!(" --ca {}", quote_argument(&path.display().to_string()))
         }
     };
+    // Output that is no terminal often goes to a log, which must not have the key.
+    let sign_in = match api_key {
+        Some(key) if io::stderr().is_terminal() => format!("#key={key}"),
+        _ => format!(" (its key is the file {API_KEY_FILE} in the data directory)"),
+    };
     let removed = if config.ephemeral { " (temporary)" } else { "" };
     telemetry::print(&format!(
         "\nPut a value:          switchboard value put greeting hello --ttl 1h{store}\n\
@@ -337,7 +340,7 @@ fn print_instructions(
          In two browser tabs:  open http://{pages}/chat/\n\n\
          In another terminal:  switchboard device --as alice{gateway}{alice} chat bob\n\
          and in a third one:   switchboard device --as bob{gateway}{bob} chat alice\n\n\
-         The console:          http://{pages}/\n\
+         The console:          http://{pages}/{sign_in}\n\
          To use TLS or QUIC:   --gateway quic://{quic}{ca}\n\
          Data directory{removed}: {}\nPress Ctrl-C to stop.",
         data.display()

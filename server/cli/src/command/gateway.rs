@@ -85,7 +85,7 @@ impl GatewayCommand {
             push_key = key_file.map(read_vapid_public_key).transpose()?;
         }
         let serve_web_chat = |gateway: &GatewayServer| {
-            if let Some(started) = web_chat::Servers::new(gateway, None, push_key) {
+            if let Some(started) = web_chat::Servers::new(gateway, push_key) {
                 servers.get_or_init(|| started);
             }
         };

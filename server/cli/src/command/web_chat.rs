@@ -1,4 +1,4 @@
-//! Serves the web chat's static files, its WebSocket, and the device list of a user.
+//! Serves the web chat's static files and its WebSocket.
 //!
 //! The socket of a WebSocket is handed to the gateway. A relay would take three open files for each
 //! device, and would hide the device's address.
@@ -16,11 +16,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rcgen::KeyPair;
 use serde_json::{Value, json};
-use switchboard_api::v1;
-use switchboard_core::SignedDeviceList;
 use switchboard_gateway::{GatewayServer, WebSocketPort};
 use switchboard_output::{CommandError, ErrorContext};
-use switchboard_sdk::Client;
 use switchboard_transport::read_pem_file;
 
 use super::server::address_of;
@@ -115,21 +112,15 @@ pub(super) struct Servers {
     /// The address of the gateway's WebSocket listener.
     websocket: SocketAddr,
     websocket_port: WebSocketPort,
-    /// Only `dev` has one, because it tells everybody the devices of any user.
-    store: Option<Client>,
     /// The public VAPID key, with which browsers subscribe to Web Push.
     push_key: Option<String>,
 }
 
 impl Servers {
     /// `None` if the gateway has no WebSocket listener.
-    pub(super) fn new(
-        gateway: &GatewayServer,
-        store: Option<Client>,
-        push_key: Option<String>,
-    ) -> Option<Self> {
+    pub(super) fn new(gateway: &GatewayServer, push_key: Option<String>) -> Option<Self> {
         let websocket = address_of(&gateway.addresses(), "gateway-ws")?;
-        Some(Self { websocket, websocket_port: gateway.websocket_port()?, store, push_key })
+        Some(Self { websocket, websocket_port: gateway.websocket_port()?, push_key })
     }
 }
 
@@ -143,7 +134,6 @@ pub(super) fn router(servers: &RunningServers) -> Router {
         .route("/chat/", get(serve_page))
         .route("/chat/config.json", get(serve_config))
         .route("/chat/gateway", get(serve_websocket))
-        .route("/chat/devices/{user}", get(serve_devices))
         .route("/chat/{*path}", get(async |Path(path): Path<String>| serve_file(&path)))
         .with_state(servers.clone())
 }
@@ -185,27 +175,6 @@ async fn serve_config(State(servers): State<RunningServers>, headers: HeaderMap)
     Json(
         json!({ "gateways": gateways, "push_key": push_key, "page_version": PAGE_VERSION.as_str() }),
     )
-}
-
-async fn serve_devices(
-    State(servers): State<RunningServers>,
-    Path(user): Path<String>,
-) -> Response {
-    match fetch_device_numbers(&servers, user).await {
-        Some(devices) => Json(json!({ "devices": devices })).into_response(),
-        None => (StatusCode::SERVICE_UNAVAILABLE, "the store does not answer\n").into_response(),
-    }
-}
-
-/// Returns the device numbers in the user's signed device list, for pages of release 0.2, which pick
-/// their own number. Returns `None` if the store does not answer.
-async fn fetch_device_numbers(servers: &RunningServers, user: String) -> Option<Vec<u16>> {
-    let request = v1::DevicesRequest { user: user.clone().into() };
-    let list = servers.get()?.store.as_ref()?.devices(request).await.ok()?.device_list;
-    let signed = list.map(|list| SignedDeviceList::from_bytes(list.signed.to_vec()));
-    let verified = signed.and_then(|signed| signed.verify(user.as_bytes(), None).ok());
-    let devices = verified.map_or_else(Vec::new, |(list, _)| list.devices);
-    Some(devices.iter().map(|device| device.device).collect())
 }
 
 /// The URL of the gateway's own port, for the program that has sent `headers`. `None` until all

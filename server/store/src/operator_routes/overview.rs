@@ -36,9 +36,14 @@ pub(super) async fn describe(admin: Arc<Admin>, request: ApiRequest) -> ApiResul
     overview["tolerance"] = view.store.describe_tolerance().into();
     overview["attention"] = json!(find_problems(&view));
     overview["activity"] = activity.into_iter().flatten().collect();
-    let actions = admin.history.newest(Some(EventKind::Console), limits::AUDIT_RECORDS_MAX);
+    let mut actions = admin.history.newest(Some(EventKind::Console), limits::AUDIT_RECORDS_MAX);
+    let mut events = admin.history.newest(None, limits::SHOWN_EVENTS_MAX);
+    if !request.caller.allows(Scope::ReadCluster) {
+        // The event of a call names its caller, and may have the hash of a key that can be guessed.
+        actions.clear();
+        events.retain(|event| event.caller.is_empty());
+    }
     overview["audit"] = actions.into_iter().map(|it| audit_json(&to_audit_record(it))).collect();
-    let events = admin.history.newest(None, limits::SHOWN_EVENTS_MAX);
     overview["events"] = events.iter().map(event_json).collect();
     Ok(overview)
 }

@@ -13,7 +13,7 @@ use crate::{
     values::connect,
 };
 
-/// What the console sends from a browser on the node's machine.
+/// What the console sends without a key. A proxy on the node's machine can send the same.
 const LOCAL: &str = "Host: localhost:7401\r\nSwitchboard-Console: 1";
 /// The routes of the console, with their scopes.
 const ROUTES: [(&str, &str, &str); 9] = [
@@ -27,21 +27,29 @@ const ROUTES: [(&str, &str, &str); 9] = [
     ("POST", "/v1/cluster/keys/show", "values"),
     ("POST", "/v1/cluster/keys/delete", "values"),
 ];
+/// The routes that need no key under `/local`.
+const KEYLESS_ROUTES: [(&str, &str); 3] =
+    [("GET", "/v1/cluster"), ("GET", "/v1/cluster/overview"), ("POST", "/v1/cluster/plans")];
 
 async fn request(store: &TestStore, route: (&str, &str), headers: &str) -> ApiResponse {
     send_request(address(&store.server, "store-http"), route, headers, "").await
 }
 
-async fn post(store: &TestStore, route: &str, body: &Value) -> ApiResponse {
-    let http = address(&store.server, "store-http");
-    let path = format!("/local/v1/cluster/{route}");
-    send_request(http, ("POST", &path), LOCAL, &body.to_string()).await
+/// An operator who has signed in.
+async fn sign_in(store: &TestStore) -> BackEnd {
+    create_back_end(store, &["cluster:read", "cluster:operate", "users:read", "values"]).await.0
+}
+
+async fn post(operator: &BackEnd, route: &str, body: &Value) -> ApiResponse {
+    let headers = format!("Host: store\r\nAuthorization: Bearer {}", operator.key);
+    let path = format!("/v1/cluster/{route}");
+    send_request(operator.store, ("POST", &path), &headers, &body.to_string()).await
 }
 
 /// Waits for an overview that meets the condition. Checks each against its schema.
-async fn wait_for_overview(store: &TestStore, condition: impl Fn(&Value) -> bool) -> Value {
+async fn wait_for_overview(operator: &BackEnd, condition: impl Fn(&Value) -> bool) -> Value {
     wait_for("the overview meets the condition", async || {
-        let overview = request(store, ("GET", "/local/v1/cluster/overview"), LOCAL).await.json;
+        let overview = operator.request("GET", "/v1/cluster/overview", "").await.json;
         assert_valid("Overview", &overview);
         condition(&overview).then_some(overview)
     })
@@ -49,25 +57,26 @@ async fn wait_for_overview(store: &TestStore, condition: impl Fn(&Value) -> bool
 }
 
 /// Plans an action, and repeats that while a leader is missing.
-async fn plan(store: &TestStore, action: &Value) -> ApiResponse {
+async fn plan(operator: &BackEnd, action: &Value) -> ApiResponse {
     wait_for("a plan or a refusal", async || {
-        Some(post(store, "plans", &json!({ "action": action })).await).filter(|r| r.status != 503)
+        Some(post(operator, "plans", &json!({ "action": action })).await)
+            .filter(|r| r.status != 503)
     })
     .await
 }
 
 /// Waits until an action is possible. On a busy machine, a node may seem to be down for a moment.
-async fn wait_for_plan(store: &TestStore, action: &Value) -> Value {
-    let plan = async || Some(plan(store, action).await).filter(|plan| plan.status == 200);
+async fn wait_for_plan(operator: &BackEnd, action: &Value) -> Value {
+    let plan = async || Some(plan(operator, action).await).filter(|plan| plan.status == 200);
     wait_for("a plan", plan).await.json
 }
 
 /// Plans and executes an action, and returns its plan. Starts again after an election.
-async fn execute(store: &TestStore, action: &Value) -> Value {
+async fn execute(operator: &BackEnd, action: &Value) -> Value {
     wait_for("the action is carried out", async || {
-        let plan = wait_for_plan(store, action).await;
+        let plan = wait_for_plan(operator, action).await;
         let body = json!({ "action": action, "plan_id": plan["plan_id"] });
-        let done = post(store, "actions", &body).await;
+        let done = post(operator, "actions", &body).await;
         (done.status == 200).then(|| {
             assert_valid("Plan", &plan);
             assert_valid("AuditRecord", &done.json);
@@ -127,7 +136,7 @@ async fn each_route_needs_a_key_with_its_scope_even_on_loopback() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_the_console_on_this_machine_needs_no_key() {
+async fn pages_of_other_sites_cannot_read_the_state_of_the_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let store = start(dir.path()).await;
     let own_origin = format!("{LOCAL}\r\nOrigin: http://localhost:7401");
@@ -136,10 +145,8 @@ async fn only_the_console_on_this_machine_needs_no_key() {
         "Host: rebound.example:7401\r\nSwitchboard-Console: 1".to_owned(),
         format!("{LOCAL}\r\nOrigin: http://localhost:8080"),
         format!("{LOCAL}\r\nOrigin: null"),
-        format!("{LOCAL}\r\nX-Forwarded-For: 192.0.2.1"),
-        format!("{LOCAL}\r\nForwarded: for=192.0.2.1"),
     ];
-    for (method, path, _) in ROUTES {
+    for (method, path) in KEYLESS_ROUTES {
         let path = format!("/local{path}");
         let status = request(&store, (method, &path), &own_origin).await.status;
         assert_eq!(status, if method == "GET" { 200 } else { 400 }, "{path}");
@@ -150,13 +157,57 @@ async fn only_the_console_on_this_machine_needs_no_key() {
         let preflight = request(&store, ("OPTIONS", &path), &foreign[2]).await;
         assert!(preflight.status == 405 && !preflight.head.contains("access-control"), "{path}");
     }
-    for (method, path, status) in [
-        ("POST", "/local/v1/messages", 404),
-        ("GET", "/local/v1/values/k", 404),
-        ("POST", "/local/v1/users/bob/revoke", 404),
-        ("DELETE", "/local/v1/users/bob", 405),
-    ] {
-        assert_eq!(request(&store, (method, path), LOCAL).await.status, status, "{path}");
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stored_data_and_actions_need_a_key_even_behind_a_proxy_that_adds_no_header() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = start(dir.path()).await;
+    let api = request(&store, ("GET", "/v1/openapi.json"), LOCAL).await.json;
+    let mut refused = 0;
+    for (path, operations) in api["paths"].as_object().unwrap() {
+        for method in ["GET", "POST", "PUT", "DELETE"] {
+            let is_keyless = KEYLESS_ROUTES.contains(&(method, path)) || path.contains("openapi");
+            if is_keyless || operations.get(method.to_lowercase()).is_none() {
+                continue;
+            }
+            let path = format!("/local{}", path.replace(['{', '}'], ""));
+            let response = request(&store, (method, &path), LOCAL).await;
+            assert_eq!(response.status, 401, "{method} {path}");
+            assert!(response.text.contains("switchboard key create"), "{}", response.text);
+            refused += 1;
+        }
+    }
+    assert!(refused > 20, "{refused}");
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_key_no_page_names_a_key_a_value_a_user_or_a_caller() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = start(dir.path()).await;
+    let mut redis = RespClient::connect(&store).await;
+    let steps = "CLIENT SETNAME secret-client => OK
+                 FLUSHDB => OK
+                 SET secret-key secret-value => OK";
+    redis.expect(steps).await;
+    let gateway = store.register("edge", Kind::Gateway).await;
+    store.claim(gateway, device("secret-user", 1), 1).await;
+    send(&mut store, "secret-user", 1).await;
+    let operator = sign_in(&store).await;
+    let shown = post(&operator, "keys/show", &json!({ "key": "secret-key" })).await;
+    assert_eq!(shown.json["text"], "secret-value");
+    // Whoever guesses a key can recognize its hash.
+    let hash = switchboard_store::hex(&switchboard_store::hash_key("secret-key")[..8]);
+    wait_for_overview(&operator, |overview| overview["events"].to_string().contains(&hash)).await;
+
+    for path in ["/", "/metrics", "/local/v1/cluster", "/local/v1/cluster/overview"] {
+        let text = request(&store, ("GET", path), LOCAL).await.text;
+        assert!(text.contains("shard"), "{path}: {text}");
+        for secret in ["secret-", &hash, "shop"] {
+            assert!(!text.contains(secret), "{path} has {secret}: {text}");
+        }
     }
     store.server.shutdown().await;
 }
@@ -165,6 +216,7 @@ async fn only_the_console_on_this_machine_needs_no_key() {
 async fn impossible_actions_are_refused_with_a_reason() {
     let dir = tempfile::tempdir().unwrap();
     let store = start(dir.path()).await;
+    let operator = sign_in(&store).await;
     for (action, status, reason) in [
         (json!({ "type": "explode" }), 400, "INVALID_JSON"),
         (json!({ "type": "rebalance", "node": 1 }), 400, "INVALID_JSON"),
@@ -180,7 +232,7 @@ async fn impossible_actions_are_refused_with_a_reason() {
         (json!({ "type": "step_down", "node": 1, "shard": 4 }), 404, "UNKNOWN_SHARD"),
         (json!({ "type": "step_down", "node": 1 }), 409, "NO_SUCCESSOR"),
     ] {
-        let refused = plan(&store, &action).await;
+        let refused = plan(&operator, &action).await;
         assert_eq!((refused.status, &refused.json["reason"]), (status, &json!(reason)), "{action}");
     }
     store.server.shutdown().await;
@@ -189,7 +241,7 @@ async fn impossible_actions_are_refused_with_a_reason() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_action_does_what_its_plan_showed_and_is_audited() {
     let nodes = start_with_spare_node().await;
-    let first = &nodes.stores[0];
+    let first = &sign_in(&nodes.stores[0]).await;
     let second = &nodes.stores[1];
     wait_for_overview(first, |overview| has_problem(overview, "Node 4 has no replicas")).await;
     let action = json!({ "type": "move", "shard": 2, "from": 3, "to": 4 });
@@ -208,7 +260,7 @@ async fn an_action_does_what_its_plan_showed_and_is_audited() {
     // One node plans, and another one executes.
     let plan = wait_for_plan(first, &action).await;
     assert_eq!(plan["moves"], json!([{ "shard": 2, "from": 3, "to": 4 }]));
-    let (operator, id) = create_back_end(first, &["cluster:operate"]).await;
+    let (operator, id) = create_back_end(&nodes.stores[0], &["cluster:operate"]).await;
     let operator = BackEnd { store: address(&second.server, "store-http"), ..operator };
     let body = json!({ "action": action, "plan_id": plan["plan_id"] }).to_string();
     // An answer can get lost in an election, so the audit trail shows whether the move has begun.
@@ -235,7 +287,7 @@ async fn an_action_does_what_its_plan_showed_and_is_audited() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_steps_down_and_is_drained() {
     let nodes = start_with_spare_node().await;
-    let first = &nodes.stores[0];
+    let first = &sign_in(&nodes.stores[0]).await;
     let before = wait_for_overview(first, |view| {
         list(&view["shards"]).iter().all(|shard| !shard["leader"].is_null())
     })
@@ -249,7 +301,7 @@ async fn a_node_steps_down_and_is_drained() {
 
     execute(first, &json!({ "type": "drain", "node": 3 })).await;
     let drained = wait_for_overview(first, |view| has_problem(view, "Node 3 is drained")).await;
-    assert_eq!(drained["audit"][0]["caller"], "local user");
+    assert_eq!(drained["audit"][0]["caller"], drained["caller"]);
     nodes.shutdown().await;
 }
 
@@ -262,14 +314,14 @@ async fn the_last_node_of_three_still_shows_the_cluster_and_its_mailboxes() {
     for (n, user) in (0..).zip(["bob", "<b>", "bob", "carol", "bob", "<b>"]) {
         send(store, user, n).await;
     }
+    let operator = &sign_in(store).await;
     nodes.assert_equal_replicas().await;
-    let store = &nodes.stores[0];
     wait_until("bob is found at his gateway", async || {
-        let bob = request(store, ("GET", "/local/v1/users/bob"), LOCAL).await.json;
+        let bob = operator.request("GET", "/v1/users/bob", "").await.json;
         bob["devices"][0]["gateway"] == "edge" && bob["shard"].is_u64()
     })
     .await;
-    wait_for_overview(store, |overview| {
+    wait_for_overview(operator, |overview| {
         let seconds = list(&overview["activity"]).iter().flat_map(|node| list(&node["stored"]));
         let shards = list(&overview["shards"]);
         seconds.filter_map(Value::as_u64).sum::<u64>() > 0
@@ -277,8 +329,10 @@ async fn the_last_node_of_three_still_shows_the_cluster_and_its_mailboxes() {
     })
     .await;
     let wait_for_mailboxes = async |store: &TestStore| {
+        let store = address(&store.server, "store-http");
+        let operator = BackEnd { store, key: operator.key.clone() };
         wait_until("the deepest mailboxes are listed", async || {
-            let found = request(store, ("GET", "/local/v1/cluster/mailboxes"), LOCAL).await.json;
+            let found = operator.request("GET", "/v1/cluster/mailboxes", "").await.json;
             assert_valid("DeepestMailboxes", &found);
             let depths =
                 list(&found["mailboxes"]).iter().map(|m| json!([m["user"], m["messages"]]));
@@ -295,7 +349,7 @@ async fn the_last_node_of_three_still_shows_the_cluster_and_its_mailboxes() {
     let store = &nodes.stores[0];
     let stopped = "No majority for shards 0, 1, 2 and 3";
     let overview =
-        wait_for_overview(store, |view| has_problem(view, "Node 3 does not answer")).await;
+        wait_for_overview(operator, |view| has_problem(view, "Node 3 does not answer")).await;
     assert_eq!(overview["attention"][0]["problem"], stopped);
     assert_eq!(overview["meta_leader"], Value::Null);
     let edge = &overview["gateways"][0];
@@ -308,6 +362,7 @@ async fn the_last_node_of_three_still_shows_the_cluster_and_its_mailboxes() {
 async fn a_store_without_a_messenger_is_healthy_and_shows_its_values_and_their_traffic() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = start(dir.path()).await;
+    let operator = sign_in(&store).await;
     let mut redis = RespClient::connect(&store).await;
     for line in ["SET a 1", "SET b 2", "SET gone 3 PX 1", "GET a", "EXISTS b", "GET c", "HGET a f"]
     {
@@ -317,7 +372,7 @@ async fn a_store_without_a_messenger_is_healthy_and_shows_its_values_and_their_t
         list(&overview["activity"][0][name]).iter().map(|count| count.as_u64().unwrap()).sum()
     };
     let totals = |overview: &Value| ["reads", "expired", "refusals"].map(|it| total(overview, it));
-    let overview = wait_for_overview(&store, |overview| totals(overview) == [4, 1, 1]).await;
+    let overview = wait_for_overview(&operator, |overview| totals(overview) == [4, 1, 1]).await;
     assert_eq!(overview["attention"], json!([]));
     assert_eq!(overview["tolerance"], "No node may fail");
     let figures =
@@ -327,7 +382,7 @@ async fn a_store_without_a_messenger_is_healthy_and_shows_its_values_and_their_t
     assert!(total(&overview, "hits") >= 2 && total(&overview, "write_p99_us") > 0, "{overview}");
 
     store.register("gateway-1", Kind::Gateway).await;
-    wait_for_overview(&store, |it| has_problem(it, "No chat process is registered")).await;
+    wait_for_overview(&operator, |it| has_problem(it, "No chat process is registered")).await;
     store.server.shutdown().await;
 }
 
@@ -336,6 +391,7 @@ async fn keys_are_found_by_prefix_and_each_look_and_deletion_is_audited() {
     let dir = tempfile::tempdir().unwrap();
     let store = start(dir.path()).await;
     let mut redis = RespClient::connect(&store).await;
+    let operator = sign_in(&store).await;
     let secret = "session:0123456789abcdef0123456789abcdef";
     for number in 0..60 {
         redis.call(&format!("SET page:{number:02} v")).await;
@@ -344,7 +400,7 @@ async fn keys_are_found_by_prefix_and_each_look_and_deletion_is_audited() {
     redis.call_with(&[b"SET", secret.as_bytes(), long.as_bytes(), b"EX", b"3600"]).await;
     redis.call_with(&[b"HSET", b"session:\xff\n", b"<b>", b"\xfe"]).await;
     let call = async |route: &str, body: Value, schema: &str| {
-        let answer = post(&store, &format!("keys/{route}"), &body).await.json;
+        let answer = post(&operator, &format!("keys/{route}"), &body).await.json;
         assert_valid(schema, &answer);
         answer
     };
@@ -365,7 +421,7 @@ async fn keys_are_found_by_prefix_and_each_look_and_deletion_is_audited() {
     let shown = call("show", name.clone(), "ShownValue").await;
     assert_eq!(shown["fields"], json!([{ "name": "<b>", "text_base64": "/g==" }]));
     call("delete", name.clone(), "AuditRecord").await;
-    assert_eq!(post(&store, "keys/show", &name).await.status, 404);
+    assert_eq!(post(&operator, "keys/show", &name).await.status, 404);
 
     redis.call("ZADD limit 1.5 first").await;
     let shown = call("show", json!({ "key": "limit" }), "ShownValue").await;
@@ -375,7 +431,7 @@ async fn keys_are_found_by_prefix_and_each_look_and_deletion_is_audited() {
     redis.call_with(&[b"SET", b"", b"of the empty key"]).await;
     assert_eq!(call("show", json!({ "key": "" }), "ShownValue").await["text"], "of the empty key");
 
-    let audit = wait_for_overview(&store, |_| true).await["audit"].to_string();
+    let audit = wait_for_overview(&operator, |_| true).await["audit"].to_string();
     let hash = switchboard_store::hex(&switchboard_store::hash_key(secret)[..8]);
     assert!(audit.contains(&format!("Show the value of the key with SHA-256 {hash}")), "{audit}");
     assert!(
@@ -400,9 +456,10 @@ async fn one_rebalance_of_the_console_makes_all_missing_copies() {
         })
         .await;
     }
-    wait_for_overview(&stores[0], |overview| has_problem(overview, "Copies are missing")).await;
-    execute(&stores[0], &json!({ "type": "rebalance" })).await;
-    wait_for_overview(&stores[0], |overview| {
+    let operator = sign_in(&stores[0]).await;
+    wait_for_overview(&operator, |overview| has_problem(overview, "Copies are missing")).await;
+    execute(&operator, &json!({ "type": "rebalance" })).await;
+    wait_for_overview(&operator, |overview| {
         overview["tolerance"] == "1 node may fail" && !has_problem(overview, "Copies are missing")
     })
     .await;

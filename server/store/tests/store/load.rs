@@ -9,22 +9,20 @@ use switchboard_harness::RespClient;
 
 use crate::{
     cluster::{TestStores, fetch_message_ids, send},
-    harness::{TestStore, address, device, start},
-    http_api::{assert_valid, create_back_end, send_request},
+    harness::{TestStore, device, start},
+    http_api::{BackEnd, assert_valid, create_back_end},
     resp_diagnosis::SLOW_SCRIPT,
     resp_steps::{split, start_with},
     retries::{wait_for, wait_until},
     values::{connect, write_at},
 };
 
-const LOCAL: &str = "Host: localhost\r\nSwitchboard-Console: 1";
-
-async fn get(store: &TestStore, path: &str) -> String {
-    send_request(address(&store.server, "store-http"), ("GET", path), LOCAL, "").await.text
+async fn sign_in(store: &TestStore) -> BackEnd {
+    create_back_end(store, &["cluster:read", "users:read", "values"]).await.0
 }
 
-async fn read_load(store: &TestStore) -> Value {
-    let load = serde_json::from_str(&get(store, "/local/v1/cluster/load").await).unwrap();
+async fn read_load(operator: &BackEnd) -> Value {
+    let load = operator.request("GET", "/v1/cluster/load", "").await.json;
     assert_valid("Load", &load);
     load
 }
@@ -58,7 +56,7 @@ async fn a_quiet_node_counts_each_key_and_user_of_every_interface() {
     let request = v1::LocateRequest { users: vec!["fritz".into()], ..Default::default() };
     store.sessions.locate(request).await.unwrap();
 
-    let load = read_load(&store).await;
+    let load = read_load(&sign_in(&store).await).await;
     let cart = &load["keys"][0];
     assert_eq!((&cart["key"], &cart["shard"]), (&json!("cart"), &json!(shard_of(b"cart", 4))));
     assert!(cart["requests"].as_u64() >= Some(5), "{load}");
@@ -81,18 +79,19 @@ async fn a_quiet_node_counts_each_key_and_user_of_every_interface() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_counts_once_in_a_cluster_and_a_silent_node_is_named() {
     let mut nodes = TestStores::start().await;
+    let operator = sign_in(&nodes.stores[0]).await;
     for store in &nodes.stores {
         RespClient::connect(store).await.pipeline(vec!["INCR hot".to_owned(); 10]).await;
     }
     let load = wait_for("all nodes answer", async || {
-        Some(read_load(&nodes.stores[0]).await).filter(|load| load["silent_nodes"] == json!([]))
+        Some(read_load(&operator).await).filter(|load| load["silent_nodes"] == json!([]))
     })
     .await;
     assert_eq!((&load["requests"], &load["keys"][0]["requests"]), (&json!(30), &json!(30)));
 
     nodes.stores.pop().unwrap().server.shutdown().await;
     let load = wait_for("only node 3 is silent", async || {
-        Some(read_load(&nodes.stores[0]).await).filter(|load| load["silent_nodes"] == json!([3]))
+        Some(read_load(&operator).await).filter(|load| load["silent_nodes"] == json!([3]))
     })
     .await;
     assert_eq!(load["keys"][0]["requests"], 20, "{load}");
@@ -134,8 +133,9 @@ async fn keys_and_users_reach_only_the_callers_who_may_read_them() {
         assert_eq!(load.text.contains("secret-user"), has_users, "{}", load.text);
         assert_eq!(find(&load.json["slow_calls"], "command", "eval")["node"], 1);
     }
-    for path in ["/", "/metrics", "/local/v1/cluster", "/local/v1/cluster/overview"] {
-        let text = get(&store, path).await;
+    let (viewer, _) = create_back_end(&store, &["cluster:read"]).await;
+    for path in ["/", "/metrics", "/v1/cluster", "/v1/cluster/overview"] {
+        let text = viewer.request("GET", path, "").await.text;
         assert!(text.contains("shard") && !text.contains("secret-"), "{path}: {text}");
     }
     store.server.shutdown().await;

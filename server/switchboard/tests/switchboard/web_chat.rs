@@ -57,7 +57,7 @@ fn the_web_chat_loads_only_files_that_dev_serves() {
 }
 
 #[test]
-fn a_gateway_serves_the_web_chat_only_if_asked_and_names_no_devices() {
+fn a_gateway_serves_the_web_chat_only_if_asked() {
     let data = tempfile::tempdir().unwrap();
     let dev = DevServer::start(data.path());
     let key = data.path().join("login-key").display().to_string();
@@ -70,6 +70,5 @@ fn a_gateway_serves_the_web_chat_only_if_asked_and_names_no_devices() {
         for path in ["/chat/", "/chat/config.json", "/chat/client/switchboard_web_bg.wasm"] {
             assert!(get(path).contains(status), "{path}: {}", get(path));
         }
-        assert!(!get("/chat/devices/alice").contains(" 200 "));
     }
 }
