@@ -17,6 +17,11 @@ jobs:
   advisories:
     runs-on: ubuntu-24.04
     timeout-minutes: 15
+    strategy:
+      fail-fast: false
+      matrix:
+        # Each of these has a lock file of its own, and is part of a release.
+        manifest: [Cargo.toml, client/web/Cargo.toml, engine/tower-sessions/Cargo.toml]
     steps:
       - uses: actions/checkout@v5
         with:
@@ -24,4 +29,5 @@ jobs:
       - uses: EmbarkStudios/cargo-deny-action@v2
         with:
           command: check advisories
+          manifest-path: ${{ matrix.manifest }}
           rust-version: 1.100.1
