@@ -78,6 +78,7 @@ mod state;
 pub mod steps;
 mod storage;
 mod store;
+mod suspends;
 #[doc(hidden)]
 #[allow(missing_docs, reason = "only for the crates of this workspace")]
 pub mod timekeeper;
@@ -100,6 +101,8 @@ pub use store::{
 };
 #[doc(hidden)]
 pub use store::{BackendFuture, UpdateTurn, UpdateTurns, ValueBackend};
+#[doc(hidden)]
+pub use suspends::suspended_time;
 pub use value::{Expiry, UpdateAction, UpdateExpiry, Value};
 
 #[doc(hidden)]

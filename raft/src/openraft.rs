@@ -30,6 +30,7 @@ pub(crate) mod config;
 pub(crate) mod convert;
 pub(crate) mod election_pause;
 pub(crate) mod entry_sink;
+pub(crate) mod lease_instant;
 pub(crate) mod log_store;
 pub(crate) mod network;
 pub(crate) mod runtime;
@@ -119,7 +120,7 @@ impl GroupRaft {
     fn has_default_lease(&self) -> bool {
         let metrics = self.metrics();
         let metrics = metrics.borrow_watched();
-        let age = metrics.last_quorum_acked.map(|at| openraft::Instant::elapsed(&*at));
+        let age = metrics.last_quorum_acked.map(|at| at.elapsed());
         age.is_some_and(|age| age < ELECTION_TIMEOUT_MAX)
             || metrics.membership_config.voter_ids().eq([metrics.id])
     }

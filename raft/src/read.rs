@@ -7,16 +7,18 @@ use std::{sync::Arc, time::Duration};
 
 use futures::FutureExt;
 use openraft::{
-    Instant as _, LinearizerOption, RaftMetrics, ServerState,
+    LinearizerOption, RaftMetrics, ServerState,
     errors::{LinearizableReadError, RaftError},
 };
 use parking_lot::Mutex;
 use switchboard_engine::LogId;
-use tokio::{sync::oneshot, time::Instant};
+use tokio::sync::oneshot;
 
 use crate::{
     error::BarrierError,
-    openraft::{GroupRaft, config::ELECTION_TIMEOUT_MAX, types::TypeConfig},
+    openraft::{
+        GroupRaft, config::ELECTION_TIMEOUT_MAX, lease_instant::LeaseInstant, types::TypeConfig,
+    },
     planted_bugs, tasks,
 };
 
@@ -189,9 +191,9 @@ pub(crate) struct FollowerFreshness {
 #[derive(Clone, Copy, Default)]
 struct FreshnessState {
     /// The oldest commit index that is not applied yet, with its time of arrival.
-    pending: Option<(Instant, u64)>,
+    pending: Option<(LeaseInstant, u64)>,
     /// Arrival time of the latest append whose commit index is known to be applied.
-    fresh_at: Option<Instant>,
+    fresh_at: Option<LeaseInstant>,
 }
 
 impl FreshnessState {
@@ -207,7 +209,7 @@ impl FreshnessState {
 
 impl FollowerFreshness {
     /// Notes the commit index of an append that arrived at `arrived_at`.
-    pub(crate) fn observe(&self, committed: u64, applied: u64, arrived_at: Instant) {
+    pub(crate) fn observe(&self, committed: u64, applied: u64, arrived_at: LeaseInstant) {
         let mut state = self.state.lock();
         state.note_applied(applied);
         if applied >= committed {
@@ -222,7 +224,7 @@ impl FollowerFreshness {
     /// Notes that this replica leads within its lease. Otherwise it would seem as old as its whole
     /// term between stepping down and the first append of its successor.
     pub(crate) fn note_lead(&self) {
-        self.state.lock().fresh_at = Some(Instant::now());
+        self.state.lock().fresh_at = Some(LeaseInstant::now());
     }
 
     /// How old the applied state may be. `None` after startup, until the follower has received a
@@ -244,10 +246,10 @@ mod tests {
     async fn age_counts_from_the_arrival_of_an_applied_commit_index() {
         let freshness = FollowerFreshness::default();
         assert_eq!(freshness.age(0), None);
-        freshness.observe(5, 5, Instant::now());
+        freshness.observe(5, 5, LeaseInstant::now());
         tokio::time::advance(SECOND).await;
         assert_eq!(freshness.age(5), Some(SECOND));
-        freshness.observe(9, 5, Instant::now());
+        freshness.observe(9, 5, LeaseInstant::now());
         tokio::time::advance(SECOND).await;
         assert_eq!(freshness.age(8), Some(2 * SECOND));
         assert_eq!(freshness.age(9), Some(SECOND));
@@ -258,7 +260,7 @@ mod tests {
         let freshness = FollowerFreshness::default();
         for committed in 1..100 {
             // The follower is always one entry behind.
-            freshness.observe(committed, committed - 1, Instant::now());
+            freshness.observe(committed, committed - 1, LeaseInstant::now());
             tokio::time::advance(SECOND).await;
         }
         assert_eq!(freshness.age(98), Some(2 * SECOND));

@@ -72,6 +72,7 @@ pub enum LeaseState {
     /// The process may serve devices until `fence_at`. Each renewal postpones that time.
     Held {
         /// The time at which the last successful renewal was *sent*, plus two thirds of the lease.
+        /// An `Instant` does not count a suspend of the machine, so the lease can be lost earlier.
         fence_at: Instant,
     },
     /// The process must close the connections of its devices. It is registering again.

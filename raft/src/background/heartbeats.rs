@@ -23,8 +23,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
+use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
-use openraft::{ServerState, TokioInstant};
 use switchboard_engine::GroupId;
 use tokio::task::coop::unconstrained;
 use tokio::time::MissedTickBehavior;
@@ -34,6 +34,7 @@ use crate::group::Group;
 use crate::limits::VOTE_WRITE_MAX;
 use crate::local_node::GroupTable;
 use crate::openraft::config::{ElectionTiming, HEARTBEAT_INTERVAL};
+use crate::openraft::lease_instant::LeaseInstant;
 
 /// A group that this node leads and that has other members.
 #[derive(Clone, Copy)]
@@ -41,7 +42,7 @@ struct Leadership {
     term: u64,
     is_only_voter: bool,
     /// When the latest message was sent that a majority has answered.
-    acked_at: Option<TokioInstant>,
+    acked_at: Option<LeaseInstant>,
     /// The time since an answer last advanced `acked_at`. It is a sum of ticks, so a pause of this
     /// process does not count.
     unanswered_time: Duration,
@@ -124,13 +125,13 @@ mod tests {
     use super::*;
     use crate::openraft::config::{ELECTION_TIMEOUT_MIN, QUORUM_LOSS_PAUSE, QUORUM_SILENCE_MAX};
 
-    fn leadership(acked_at: Option<TokioInstant>) -> Leadership {
+    fn leadership(acked_at: Option<LeaseInstant>) -> Leadership {
         Leadership { term: 1, is_only_voter: false, acked_at, unanswered_time: Duration::ZERO }
     }
 
     #[test]
     fn a_sync_that_blocks_the_followers_for_a_second_does_not_cut_a_leader_off() {
-        let sent_at: TokioInstant = openraft::Instant::now();
+        let sent_at = LeaseInstant::now();
         let mut previous = leadership(Some(sent_at));
         // The last answer came one heartbeat before the sync.
         for _ in 0..11 {

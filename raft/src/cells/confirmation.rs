@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use switchboard_engine::{CellInfo, CellMap};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::reports::CellReporter;
@@ -22,6 +22,7 @@ use crate::cell_client::CellClient;
 use crate::cell_protocol::CellRequest;
 use crate::limits::{CELL_CONFIRMATION_PAUSE, CELL_REPORT_INTERVAL, CELL_REPORT_WAIT_MAX};
 use crate::local_node::{GroupTable, LocalNode};
+use crate::openraft::lease_instant::LeaseInstant;
 use crate::{planted_bugs, tasks};
 
 /// A node asks the other cells again after this time without contact to its meta group. It is longer
@@ -51,17 +52,17 @@ impl CellConfirmation {
 
     async fn keep_up_to_date(&self) {
         let mut entries = self.groups.meta().watch_applied();
-        let mut contact_at = Instant::now();
+        let mut contact_at = LeaseInstant::now();
         let mut pause = CELL_CONFIRMATION_PAUSE;
         loop {
             entries.mark_unchanged();
-            // Also true after the process has been paused.
+            // Also true after the process has been paused, or its machine suspended.
             if contact_at.elapsed() > CELL_OUTAGE_MAX && self.groups.is_confirmed() {
                 tracing::warn!("cell has been without a majority: asking the other cells");
                 self.groups.set_confirmed(false);
             }
             let is_trying = self.has_contact() && {
-                contact_at = Instant::now();
+                contact_at = LeaseInstant::now();
                 !self.groups.is_confirmed() && !self.try_to_confirm().await
             };
             pause = match (is_trying, self.groups.is_confirmed()) {
@@ -77,7 +78,7 @@ impl CellConfirmation {
                 sleep(pause).await;
             }
             if is_idle {
-                contact_at = Instant::now();
+                contact_at = LeaseInstant::now();
             }
         }
     }

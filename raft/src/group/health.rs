@@ -52,7 +52,7 @@ impl Group {
     /// Whether a majority has just answered. Otherwise a leader does not know its followers' lag.
     pub(crate) fn has_recent_quorum(&self) -> bool {
         let acked = self.raft.metrics().borrow_watched().last_quorum_acked;
-        acked.is_some_and(|acked| openraft::Instant::elapsed(&*acked) < QUORUM_RECENT_MAX)
+        acked.is_some_and(|acked| acked.elapsed() < QUORUM_RECENT_MAX)
     }
 
     pub(crate) fn is_behind(&self) -> bool {

@@ -14,6 +14,7 @@ use super::Group;
 use super::new_replica::AppendProgress;
 use crate::openraft::codec::decode_vote;
 use crate::openraft::convert::to_engine;
+use crate::openraft::lease_instant::LeaseInstant;
 use crate::openraft::snapshot::{SnapshotData, SnapshotFile};
 use crate::openraft::transport::{AppendResponse, PeerRequest, PeerResponse};
 use crate::openraft::types::{RaftVote, TypeConfig, vote_parts};
@@ -98,7 +99,7 @@ impl Group {
         &self,
         mut rpc: AppendEntriesRequest<TypeConfig>,
     ) -> Result<AppendResponse, ReceiveError> {
-        let arrived_at = Instant::now();
+        let arrived_at = LeaseInstant::now();
         // A leader of release 0.3.0 that steps down may still send its successor's commit index.
         // Under that index, this replica may have other entries than the successor.
         rpc.leader_commit.take_if(|at| to_engine(at).term > vote_parts(&rpc.vote).0);
@@ -114,7 +115,7 @@ impl Group {
         let committed = rpc.leader_commit.as_ref().map(|at| at.index);
         let progress = AppendProgress::of(&rpc);
         self.limit_commit_to_own_entries(&mut rpc);
-        if self.may_apply_later(&rpc, arrived_at) {
+        if self.may_apply_later(&rpc) {
             rpc.leader_commit = None;
         }
         // Tokio makes a busy task yield at its next channel operation. Without `unconstrained`, a
@@ -129,7 +130,7 @@ impl Group {
     }
 
     /// Records the leader's commit index, received at `arrived_at`, for computing staleness.
-    fn observe_commit(&self, committed: Option<u64>, arrived_at: Instant) {
+    fn observe_commit(&self, committed: Option<u64>, arrived_at: LeaseInstant) {
         let applied = self.shard.applied().map_or(0, |at| at.index);
         self.freshness.observe(committed.unwrap_or(0), applied, arrived_at);
     }
@@ -151,13 +152,14 @@ impl Group {
 
     /// Whether the commit index of an append can wait for a later one. Each new commit index costs
     /// openraft a round through its tasks, however few entries it covers.
-    fn may_apply_later(&self, rpc: &AppendEntriesRequest<TypeConfig>, now: Instant) -> bool {
+    fn may_apply_later(&self, rpc: &AppendEntriesRequest<TypeConfig>) -> bool {
         // The leader will announce the commit of such an entry, and with it all earlier ones.
         let has_uncommitted_entry =
             rpc.entries.last().is_some_and(|last| Some(last.log_id) > rpc.leader_commit);
         if !has_uncommitted_entry || self.id == META_GROUP {
             return false;
         }
+        let now = Instant::now();
         let mut next_apply_at = self.next_apply_at.lock();
         let is_early = now < *next_apply_at;
         if !is_early {

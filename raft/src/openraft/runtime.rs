@@ -1,5 +1,5 @@
-//! openraft's runtime: Tokio, with boxed tasks and a cheaper watch channel. In a simulation, random
-//! numbers are repeatable.
+//! openraft's runtime: Tokio, with boxed tasks, a cheaper watch channel, and a clock that counts a
+//! suspend. In a simulation, random numbers are repeatable.
 //!
 //! openraft has a `DeterministicRng`, which keeps a seed for each task and panics in tasks that it
 //! did not spawn. Here the seed belongs to the thread, so that the same build also runs tests that
@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
 
+use super::lease_instant::LeaseInstant;
 use super::watch::OrderedWatch;
 use crate::tasks;
 
@@ -20,7 +21,7 @@ impl AsyncRuntime for RaftRuntime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::JoinHandle<T>;
     type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;
-    type Instant = <TokioRuntime as AsyncRuntime>::Instant;
+    type Instant = LeaseInstant;
     type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R> + OptionalSend> =
         <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
@@ -47,7 +48,7 @@ impl AsyncRuntime for RaftRuntime {
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        TokioRuntime::sleep_until(deadline)
+        TokioRuntime::sleep(deadline.remaining())
     }
 
     fn timeout<R, F>(duration: Duration, future: F) -> Self::Timeout<R, F>
@@ -61,7 +62,7 @@ impl AsyncRuntime for RaftRuntime {
     where
         F: Future<Output = R> + OptionalSend,
     {
-        TokioRuntime::timeout_at(deadline, future)
+        TokioRuntime::timeout(deadline.remaining(), future)
     }
 
     fn is_panic(join_error: &Self::JoinError) -> bool {

@@ -1,11 +1,46 @@
 //! Computes when a process must stop using its lease, and when to renew it at another node.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{collections::VecDeque, ops::Add, time::Duration};
 
-use tokio::time::Instant;
+use switchboard_engine::suspended_time;
+use tokio::time::{Instant, sleep_until};
 
 /// Renewals sent during one lease.
 const RENEWALS_PER_LEASE: u32 = 5;
+/// Tokio's timers stand still during a suspend. So a wait reads the clock again after this time.
+const SUSPEND_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A time of Tokio's clock, plus the time for which the machine had been suspended by then.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct LeaseTime(Instant);
+
+impl LeaseTime {
+    pub(super) fn now() -> Self {
+        let now = Instant::now();
+        Self(now + suspended_time(now.into_std()))
+    }
+
+    /// When this time comes on Tokio's clock, unless the machine is suspended again.
+    pub(super) fn to_instant(self) -> Instant {
+        let now = Instant::now();
+        self.0.checked_sub(suspended_time(now.into_std())).unwrap_or(now)
+    }
+
+    /// Waits until this time has come.
+    pub(super) async fn wait(self) {
+        while Self::now() < self {
+            sleep_until(self.to_instant().min(Instant::now() + SUSPEND_CHECK_INTERVAL)).await;
+        }
+    }
+}
+
+impl Add<Duration> for LeaseTime {
+    type Output = Self;
+
+    fn add(self, duration: Duration) -> Self {
+        Self(self.0 + duration)
+    }
+}
 
 /// Records when each renewal was sent. The store may have granted a renewal at any time between
 /// request and response, so the lease is measured from the send time.
@@ -13,19 +48,19 @@ const RENEWALS_PER_LEASE: u32 = 5;
 /// Invariant: `fence_at` never moves back.
 pub(super) struct LeaseClock {
     lease: Duration,
-    fence_at: Instant,
+    fence_at: LeaseTime,
     /// The sending times of unanswered renewals. Answers arrive in the same order.
-    sent: VecDeque<Instant>,
+    sent: VecDeque<LeaseTime>,
 }
 
 impl LeaseClock {
     /// A clock for an incarnation whose registration was sent at `sent`.
-    pub(super) fn new(sent: Instant, lease: Duration) -> Self {
+    pub(super) fn new(sent: LeaseTime, lease: Duration) -> Self {
         Self { lease, fence_at: sent + fence_after(lease), sent: VecDeque::new() }
     }
 
     /// The time at which the last granted renewal was sent, plus two thirds of the lease.
-    pub(super) fn fence_at(&self) -> Instant {
+    pub(super) fn fence_at(&self) -> LeaseTime {
         self.fence_at
     }
 
@@ -36,12 +71,12 @@ impl LeaseClock {
 
     /// When to try another node: one renewal interval after the oldest unanswered renewal was sent,
     /// but not later than `fence_at`.
-    pub(super) fn give_up_at(&self) -> Instant {
+    pub(super) fn give_up_at(&self) -> LeaseTime {
         let overdue_at = self.sent.front().map(|sent| *sent + self.interval());
         overdue_at.map_or(self.fence_at, |at| at.min(self.fence_at))
     }
 
-    pub(super) fn record_sent(&mut self, at: Instant) {
+    pub(super) fn record_sent(&mut self, at: LeaseTime) {
         self.sent.push_back(at);
     }
 
@@ -71,7 +106,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_fence_counts_from_the_sending() {
-        let start = Instant::now();
+        let start = LeaseTime::now();
         let second = Duration::from_secs(1);
         let mut clock = LeaseClock::new(start, LEASE);
         assert_eq!(clock.fence_at(), start + FENCE);
@@ -86,7 +121,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_shorter_grant_never_moves_the_fence_back_and_a_longer_one_counts_as_the_lease() {
-        let start = Instant::now();
+        let start = LeaseTime::now();
         let mut clock = LeaseClock::new(start, LEASE);
         clock.record_sent(start);
         clock.record_answer(Duration::from_secs(1));
@@ -98,7 +133,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_node_that_does_not_answer_is_given_up_after_an_interval_or_at_the_fence() {
-        let start = Instant::now();
+        let start = LeaseTime::now();
         let second = Duration::from_secs(1);
         let mut clock = LeaseClock::new(start, LEASE);
         assert_eq!(clock.give_up_at(), start + FENCE, "no answer is missing");
@@ -114,7 +149,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn answers_of_a_broken_stream_grant_nothing() {
-        let start = Instant::now();
+        let start = LeaseTime::now();
         let mut clock = LeaseClock::new(start, LEASE);
         clock.record_sent(start + Duration::from_secs(1));
         clock.forget_sent();

@@ -16,13 +16,16 @@ use switchboard_api::{
 use switchboard_transport::{Backoff, new_request_id, was_never_sent};
 use tokio::{
     sync::{mpsc, watch},
-    time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout},
+    time::{Instant, MissedTickBehavior, interval, sleep, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 use tracing::{debug, info, warn};
 
-use super::{Lease, LeaseState, Load, ProcessName, lease_clock::LeaseClock};
+use super::{
+    Lease, LeaseState, Load, ProcessName,
+    lease_clock::{LeaseClock, LeaseTime},
+};
 use crate::{
     Error, core::ClientCore, error, holding::held_for, limits::HOLD_MAX, nodes::NodeClient,
     retries::RetryPolicy,
@@ -120,7 +123,7 @@ impl RegistrationTask {
         loop {
             let node = self.core.routes().any(attempt).clone();
             attempt += 1;
-            let sent = Instant::now();
+            let sent = LeaseTime::now();
             let mut gateways = node.gateways();
             let registering = gateways.register(held_for(request.clone(), HOLD_MAX));
             let mut is_rejected = false;
@@ -137,7 +140,7 @@ impl RegistrationTask {
                     self.lease.send_replace(Lease {
                         gateway_id,
                         incarnation,
-                        state: LeaseState::Held { fence_at: clock.fence_at() },
+                        state: LeaseState::Held { fence_at: clock.fence_at().to_instant() },
                         reconnect_budget_per_s: 0,
                     });
                     return (registered, clock);
@@ -198,9 +201,9 @@ impl RegistrationTask {
                 }
             }
             clock.forget_sent();
-            let again = Instant::now() + backoff.next();
-            sleep_until(again.min(clock.fence_at())).await;
-            if Instant::now() >= clock.fence_at() {
+            let again = LeaseTime::now() + backoff.next();
+            again.min(clock.fence_at()).wait().await;
+            if LeaseTime::now() >= clock.fence_at() {
                 break;
             }
         }
@@ -229,7 +232,7 @@ impl RegistrationTask {
         let opening = gateways.keep_alive(ReceiverStream::new(outbound));
         let mut inbound: Streaming<KeepAliveResponse> = tokio::select! {
             opened = opening => opened?.into_inner(),
-            () = sleep_until(self.give_up_at(clock)) => return Err(give_up_node(node)),
+            () = self.give_up_at(clock).wait() => return Err(give_up_node(node)),
         };
         loop {
             tokio::select! {
@@ -244,12 +247,12 @@ impl RegistrationTask {
                         clock.record_answer(Duration::from_millis(answer.lease_ms_left));
                         self.check_clock(answer.store_time_ms);
                         self.lease.send_modify(|lease| {
-                            lease.state = LeaseState::Held { fence_at: clock.fence_at() };
+                            lease.state = LeaseState::Held { fence_at: clock.fence_at().to_instant() };
                             lease.reconnect_budget_per_s = answer.reconnect_budget_per_s;
                         });
                     }
                 },
-                () = sleep_until(self.give_up_at(clock)) => return Err(give_up_node(node)),
+                () = self.give_up_at(clock).wait() => return Err(give_up_node(node)),
                 _ = ticks.tick() => self.send(&requests, registered, clock),
             }
         }
@@ -273,7 +276,7 @@ impl RegistrationTask {
     }
 
     /// When to try another node. If there is only one node, returns `fence_at`.
-    fn give_up_at(&self, clock: &LeaseClock) -> Instant {
+    fn give_up_at(&self, clock: &LeaseClock) -> LeaseTime {
         if self.core.routes().is_single() { clock.fence_at() } else { clock.give_up_at() }
     }
 
@@ -293,7 +296,7 @@ impl RegistrationTask {
             ..KeepAliveRequest::default()
         };
         self.core.alarms.report_in(&mut request);
-        let now = Instant::now();
+        let now = LeaseTime::now();
         if requests.try_send(request).is_ok() {
             clock.record_sent(now);
         }
