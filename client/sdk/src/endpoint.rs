@@ -6,8 +6,6 @@ use crate::{ClientOptions, Error};
 
 /// HTTP/2 flow control window of a stream: a full page of messages fits.
 const STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
-/// HTTP/2 flow control window of a connection.
-const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 
 /// What the requests in a pipe have in place of an address.
 const PIPE_AUTHORITY: &str = "own-node:1";
@@ -28,7 +26,7 @@ pub(crate) fn build_endpoint(address: &str, options: &ClientOptions) -> Result<E
     let credentials = &options.credentials;
     let endpoint = switchboard_transport::endpoint(address, timeout, keep_alive, credentials)
         .map_err(|_| invalid())?;
-    Ok(endpoint.through_pipe(pipe).windows(STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES))
+    Ok(endpoint.through_pipe(pipe).stream_window(STREAM_WINDOW_BYTES))
 }
 
 #[cfg(test)]

@@ -44,7 +44,7 @@ pub(crate) const WATCHES_PER_CONNECTION: usize = limits::WATCHES_PER_CONNECTION_
 /// HTTP/2 flow control window of a watch's stream.
 pub(crate) const WATCH_WINDOW_BYTES: u32 = 512 * 1024;
 
-// HTTP/2 allows no larger window.
+// The windows of all watches fit into that of their connection, so an unread watch blocks no other.
 const _: () = assert!(WATCHES_PER_CONNECTION as u64 * (WATCH_WINDOW_BYTES as u64) < 1 << 31);
 const _: () = assert!(HOLD_MAX.as_millis() < ATTEMPT_MIN.as_millis());
 // Several calls of the largest size fit into a queue.

@@ -19,14 +19,19 @@ use tonic::{
 };
 
 use crate::{
-    Credentials,
-    connector::{ConnectFailure, ConnectionCheck, TimedConnector},
+    ConnectionCheck, Credentials,
+    connector::{ConnectFailure, TimedConnector},
 };
 
 /// Maximum number of bytes that wait in each direction of a pipe.
 const PIPE_BYTES_MAX: usize = 256 * 1024;
 /// Maximum number of pipes that wait to be accepted.
 const UNACCEPTED_PIPES_MAX: usize = 4;
+/// The largest window of HTTP/2. The windows of the streams bound a client's memory.
+///
+/// `h2` closes a connection whose unread small frames cost more than half of this window, at up to
+/// 255 bytes each. It also counts the late responses to cancelled calls.
+const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 
 /// HTTP/2 pings on a connection that receives no data. A process that has lost its power or its
 /// network does not close its connections, so only an unanswered ping shows that the process is
@@ -62,13 +67,25 @@ pub fn endpoint(
     let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{address}"))?
         .http2_keep_alive_interval(keep_alive.interval)
         .keep_alive_timeout(keep_alive.timeout)
-        .keep_alive_while_idle(true);
+        .keep_alive_while_idle(true)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        // After a pause, a server answers calls that were cancelled long ago. Each answer would
+        // count as its error.
+        .http2_max_local_error_reset_streams(None);
     let credentials = credentials.clone();
     Ok(Endpoint { endpoint, connect_timeout, credentials, pipe: None, check: None })
 }
 
 impl Endpoint {
+    /// Sets the HTTP/2 flow control window of each stream. A stream that is not read blocks no other.
+    #[must_use]
+    pub fn stream_window(mut self, bytes: u32) -> Self {
+        self.endpoint = self.endpoint.initial_stream_window_size(bytes);
+        self
+    }
+
     /// Sets the HTTP/2 flow control windows of each stream and of the connection.
+    #[deprecated(since = "0.9.0", note = "use `stream_window`")]
     #[must_use]
     pub fn windows(mut self, stream_bytes: u32, connection_bytes: u32) -> Self {
         self.endpoint = self

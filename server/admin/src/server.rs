@@ -44,7 +44,7 @@ pub struct StoreServer {
     /// The node is a cluster of `single` at an address that another cluster may know.
     yields_to_claims: bool,
     has_founded_alone: bool,
-    grpc: JoinHandle<Result<(), tonic::transport::Error>>,
+    grpc: JoinHandle<()>,
     pipe_connector: PipeConnector,
 }
 

@@ -73,6 +73,7 @@ async fn serve_connection(stream: IdleTimeoutStream, router: Router, stop: Cance
     });
     let mut builder = Builder::new(TokioExecutor::new());
     builder.http1().half_close(true);
+    builder.http2().max_pending_accept_reset_streams(limits::HTTP_CANCELLED_REQUESTS_MAX);
     let mut serving = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
     let serve_until_stopped = async {
         if stop.run_until_cancelled(serving.as_mut()).await.is_none() {

@@ -1,8 +1,8 @@
 //! A gRPC server with certificates, health checks and a graceful shutdown.
 //!
 //! ```text
-//! LimitedListener ─▶ incoming (TLS) ── Caller ──▶ dispatch ──▶ the handler of an Rpc
-//!                                                 finds the rpc and checks the caller's role
+//! LimitedListener ─▶ incoming (TLS) ── Caller ──▶ http2 ──▶ dispatch ──▶ the handler of an Rpc
+//!                                                           finds the rpc and checks the caller's role
 //! ```
 
 mod caller;
@@ -11,10 +11,12 @@ mod charged_call;
 mod connection_servers;
 mod decoded_size;
 mod dispatch;
+mod http2;
 mod incoming;
 mod message_assembly;
 mod outage;
 mod rpc;
+mod served_connection;
 mod silence;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -23,13 +25,12 @@ use futures::future::BoxFuture;
 use switchboard_transport::{Credentials, PipeConnector};
 use tokio::{io::DuplexStream, sync::mpsc};
 use tokio_util::sync::CancellationToken;
-use tonic::transport::{Error, Server};
 use tonic_health::{ServingStatus, server::HealthReporter};
 use tracing::warn;
 
 use self::{
     cancellable_streams::CancellableStreams, connection_servers::ConnectionServers,
-    dispatch::Dispatcher,
+    dispatch::Dispatcher, http2::Http2Settings,
 };
 use crate::{
     CertificateDates, Readiness, Shutdown,
@@ -37,8 +38,7 @@ use crate::{
     connections::LimitedListener,
     explain_nearest_expiry,
     limits::{
-        EXPIRY_CHECK_INTERVAL, EXPIRY_WARNING_INTERVAL, HTTP2_HEADER_BYTES_MAX,
-        HTTP2_INVALID_STREAMS_MAX, HTTP2_RESET_STREAMS_MAX, HTTP2_STREAMS_MAX,
+        EXPIRY_CHECK_INTERVAL, EXPIRY_WARNING_INTERVAL, HTTP2_STREAMS_MAX, HTTP2_WINDOW_BYTES,
         LAST_EXPIRY_CHECK_INTERVAL,
     },
     log_lines::LogThrottle,
@@ -63,7 +63,7 @@ pub struct GrpcOptions<'a> {
     /// The interval of pings on an idle connection. The connection is closed if a ping is not
     /// answered within the same time.
     pub ping_interval: Duration,
-    /// The flow-control window of a stream and of a connection; `None` for the default of hyper.
+    /// The flow-control window of a stream and of a connection; `None` for [`HTTP2_WINDOW_BYTES`].
     pub window_bytes: Option<u32>,
     /// Maximum number of streams on one connection; `None` for [`HTTP2_STREAMS_MAX`].
     pub streams_max: Option<u32>,
@@ -71,11 +71,10 @@ pub struct GrpcOptions<'a> {
 
 /// A server that is ready to run.
 pub struct GrpcServer {
-    server: Server,
+    settings: Http2Settings,
     accepted: AcceptedCallers,
     dispatcher: Dispatcher,
     budget: Option<Arc<ClientBudget>>,
-    ping_interval: Duration,
     health: HealthReporter,
     health_names: Vec<&'static str>,
     readiness: Readiness,
@@ -98,25 +97,20 @@ impl GrpcServer {
         let end_streams = CancellationToken::new();
         let mut dispatcher = Dispatcher::new(rpcs);
         dispatcher.add_service(CancellableStreams::new(health_service, &end_streams));
-        let server = Server::builder()
-            .initial_stream_window_size(options.window_bytes)
-            .initial_connection_window_size(options.window_bytes)
-            // Without an explicit value, tonic sets no limit.
-            .max_concurrent_streams(options.streams_max.unwrap_or(HTTP2_STREAMS_MAX))
-            .http2_max_header_list_size(HTTP2_HEADER_BYTES_MAX)
-            .http2_max_pending_accept_reset_streams(Some(HTTP2_RESET_STREAMS_MAX))
-            .http2_max_local_error_reset_streams(Some(HTTP2_INVALID_STREAMS_MAX))
-            .http2_keepalive_interval(Some(options.ping_interval))
-            .http2_keepalive_timeout(Some(options.ping_interval));
+        let settings = Http2Settings {
+            window_bytes: options.window_bytes.unwrap_or(HTTP2_WINDOW_BYTES),
+            streams_max: options.streams_max.unwrap_or(HTTP2_STREAMS_MAX),
+            ping_interval: options.ping_interval,
+            ping_timeout: options.ping_interval,
+        };
         let health_names = options.health_names.to_vec();
         let readiness = readiness.clone();
         let (pipe_connector, pipes) = PipeConnector::with_listener();
         Self {
-            server,
+            settings,
             accepted,
             dispatcher,
             budget: None,
-            ping_interval: options.ping_interval,
             health,
             health_names,
             readiness,
@@ -130,8 +124,8 @@ impl GrpcServer {
     #[must_use]
     pub fn with_budget(self, budget: &Arc<ClientBudget>) -> Self {
         // A `SilenceWatch` takes the place of this timeout.
-        let server = self.server.http2_keepalive_timeout(Some(UNUSED_PING_TIMEOUT));
-        Self { server, budget: Some(budget.clone()), ..self }
+        let settings = Http2Settings { ping_timeout: UNUSED_PING_TIMEOUT, ..self.settings };
+        Self { settings, budget: Some(budget.clone()), ..self }
     }
 
     /// Lets code in this process call the server, with every role.
@@ -153,31 +147,23 @@ impl GrpcServer {
 
     /// Serves until `shutdown` is cancelled and all calls have ended. Dropping the future closes the
     /// connections that are left.
-    ///
-    /// # Errors
-    /// When connections cannot be accepted.
     pub fn serve(
         self,
         listener: LimitedListener,
         shutdown: CancellationToken,
-    ) -> BoxFuture<'static, Result<(), Error>> {
+    ) -> BoxFuture<'static, ()> {
         // Without the box, each crate that awaits this would compile the HTTP/2 server again.
         Box::pin(self.serve_until_shutdown(listener, shutdown))
     }
 
-    async fn serve_until_shutdown(
-        self,
-        listener: LimitedListener,
-        shutdown: CancellationToken,
-    ) -> Result<(), Error> {
+    async fn serve_until_shutdown(self, listener: LimitedListener, shutdown: CancellationToken) {
         let watch_certificate = watch_certificate_expiry(self.accepted.credentials.clone());
         let sockets = incoming::accept_connections(listener, self.accepted);
         let incoming = futures::stream::select(sockets, incoming::accept_pipes(self.pipes));
         let servers = ConnectionServers {
-            server: self.server,
+            settings: self.settings,
             dispatcher: self.dispatcher,
             budget: self.budget,
-            ping_interval: self.ping_interval,
             readiness: self.readiness.clone(),
             shutdown: shutdown.clone(),
         };
@@ -204,9 +190,9 @@ impl GrpcServer {
             // Poll `report_until_stopped` first, so that the health status is set before any client
             // can read it.
             biased;
-            () = report_until_stopped => Ok(()),
-            () = watch_certificate => Ok(()),
-            served = serving => served,
+            () = report_until_stopped => {}
+            () = watch_certificate => {}
+            () = serving => {}
         }
     }
 
@@ -219,9 +205,7 @@ impl GrpcServer {
         shutdown.spawn(async move {
             // A guard also reports a panic.
             let reports_failure = ended.drop_guard();
-            if let Err(error) = self.serve(listener, token.clone()).await {
-                tracing::error!(%error, "gRPC server failed");
-            }
+            self.serve(listener, token.clone()).await;
             if token.is_cancelled() {
                 reports_failure.disarm();
             }

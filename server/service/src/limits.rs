@@ -45,9 +45,16 @@ pub const GRPC_REQUEST_BYTES_DEFAULT: usize = 4 * 1024 * 1024;
 /// Maximum total size of the headers of one HTTP/2 request.
 pub const HTTP2_HEADER_BYTES_MAX: u32 = 16 * 1024;
 
-/// How many streams a client may reset before the server has handled them, per HTTP/2 connection.
-/// Beyond this limit, the connection is closed.
-pub const HTTP2_RESET_STREAMS_MAX: usize = 64;
+/// The flow-control window of a gRPC stream and of its connection, unless a server has its own.
+pub const HTTP2_WINDOW_BYTES: u32 = 1024 * 1024;
+
+/// How many calls of a gRPC connection may already be cancelled when the server reads them. Each other
+/// call makes up for one. Beyond this limit, the connection is closed.
+pub const GRPC_CANCELLED_CALLS_MAX: usize = 32_768;
+
+/// How many cancelled requests of HTTP/2 an HTTP port reads at once. Beyond this limit, the connection
+/// is closed.
+pub const HTTP_CANCELLED_REQUESTS_MAX: usize = 4_096;
 
 /// How many streams the server may reset because of the client's protocol errors, per HTTP/2
 /// connection. Beyond this limit, the connection is closed.

@@ -29,9 +29,7 @@ pub(crate) struct WatchConnections {
 
 impl WatchConnections {
     pub(super) fn new(endpoint: Endpoint) -> Self {
-        // With room for the windows of all streams, a watch that is not read blocks no other.
-        let connection_window_bytes = WATCHES_PER_CONNECTION as u32 * WATCH_WINDOW_BYTES;
-        let endpoint = endpoint.windows(WATCH_WINDOW_BYTES, connection_window_bytes);
+        let endpoint = endpoint.stream_window(WATCH_WINDOW_BYTES);
         Self { endpoint, runtime: Handle::current(), connections: Mutex::default() }
     }
 

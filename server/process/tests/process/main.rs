@@ -6,6 +6,7 @@ mod config;
 mod event_loops;
 mod grpc;
 mod http;
+mod http2;
 mod http_client;
 mod tls;
 

@@ -128,7 +128,8 @@ impl ClientAccount {
     }
 
     /// What closing the connection would free at most.
-    pub(super) fn held_bytes(&self) -> usize {
+    #[must_use]
+    pub fn held_bytes(&self) -> usize {
         self.bytes.load(Relaxed) + self.inbox_bytes.load(Relaxed)
     }
 

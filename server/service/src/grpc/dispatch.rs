@@ -18,7 +18,7 @@ use switchboard_api::rpc::{AnyMessage, WireCodec, split_path};
 use tonic::{
     Request, Response, Status, Streaming,
     body::Body,
-    codegen::{Context, Poll, Service, http},
+    codegen::{Service, http},
     server::{Grpc, NamedService, StreamingService},
 };
 
@@ -48,7 +48,7 @@ const fn permit_all(path: &'static str) -> Permission {
     Permission { path, roles: &[Node, Gateway, Chat, Application, Operator] }
 }
 
-type PendingResponse = BoxFuture<'static, Result<http::Response<Body>, Infallible>>;
+pub(super) type PendingResponse = BoxFuture<'static, Result<http::Response<Body>, Infallible>>;
 
 type ServeRequest = Arc<dyn Fn(http::Request<Body>) -> PendingResponse + Send + Sync>;
 
@@ -111,15 +111,22 @@ impl Dispatcher {
         Arc::make_mut(&mut self.standard_services).insert(S::NAME, Arc::new(serve));
     }
 
-    fn dispatch(&self, request: http::Request<Body>) -> Result<PendingResponse, Status> {
+    pub(super) fn start(&self, request: http::Request<Body>, caller: &Caller) -> PendingResponse {
+        let started = self.dispatch(request, caller);
+        started.unwrap_or_else(|status| Box::pin(ready(Ok(status.into_http()))))
+    }
+
+    fn dispatch(
+        &self,
+        request: http::Request<Body>,
+        caller: &Caller,
+    ) -> Result<PendingResponse, Status> {
         let path = request.uri().path();
         let rpc = self.rpcs.get(path);
         let permission = rpc
             .map(|rpc| &rpc.permission)
             .or_else(|| STANDARD_PERMISSIONS.iter().find(|it| it.path == path))
             .ok_or_else(unknown_method)?;
-        let caller = request.extensions().get::<Caller>();
-        let caller = caller.ok_or_else(|| Status::internal("the caller is unknown"))?;
         caller.check_roles(permission.roles, path.trim_start_matches('/'))?;
         let Some(rpc) = rpc else {
             let (service, _) = split_path(permission.path);
@@ -134,20 +141,6 @@ impl Dispatcher {
             rule => caller.account.as_ref().map(|account| ChargedCall::new(account, rule)),
         };
         Ok(Box::pin(PermittedCall { rpc: rpc.clone(), caller, charged }.serve(request)))
-    }
-}
-
-impl Service<http::Request<Body>> for Dispatcher {
-    type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = PendingResponse;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: http::Request<Body>) -> PendingResponse {
-        self.dispatch(request).unwrap_or_else(|status| Box::pin(ready(Ok(status.into_http()))))
     }
 }
 

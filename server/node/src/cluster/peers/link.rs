@@ -76,7 +76,7 @@ impl PeerTarget {
             KeepAlive { interval: limits::PEER_PING_INTERVAL, timeout: limits::PEER_PING_TIMEOUT };
         let endpoint =
             endpoint(&self.address, limits::PEER_CONNECT_TIMEOUT, keep_alive, &self.credentials)?;
-        Ok(endpoint.windows(limits::HTTP2_WINDOW_BYTES, limits::HTTP2_WINDOW_BYTES))
+        Ok(endpoint.stream_window(limits::HTTP2_WINDOW_BYTES))
     }
 }
 

@@ -46,7 +46,8 @@ const DIRECT_SPAWNS: &[(&str, usize)] = &[
     ("server/process/src/http.rs", 1),
     ("server/redis/src/listener.rs", 2),
     ("server/service/src/budget/pressure.rs", 1),
-    ("server/service/src/grpc/connection_servers.rs", 1),
+    ("server/service/src/grpc/connection_servers.rs", 2),
+    ("server/service/src/grpc/http2.rs", 1),
     ("server/service/src/grpc/incoming.rs", 1),
     ("server/store/src/operator_routes.rs", 1),
     // The owner waits for these tasks, and stops if one of them ends.
