@@ -2,6 +2,7 @@
 //!
 //! Events of the levels INFO, WARN and ERROR must not contain message bodies, tokens or user ids.
 
+mod log_filter;
 mod log_writer;
 
 use std::{
@@ -45,7 +46,8 @@ crate::settings! {
     /// The section `[log]` of each configuration.
     #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
     pub struct LogConfig {
-        /// A filter in the syntax of `EnvFilter`, for example `info,switchboard_store=debug`.
+        /// A level: `off`, `error`, `warn`, `info`, `debug` or `trace`. Levels for single targets can
+        /// follow, in the syntax of `EnvFilter`: `info,switchboard_store=debug`.
         pub filter: String = "info".to_owned(),
         /// `text` or `json`.
         pub format: LogFormat,
@@ -55,8 +57,8 @@ crate::settings! {
 impl LogConfig {
     /// Checks the filter. `key` is the key of this section.
     pub fn validate(&self, key: &str, faults: &mut Faults) {
-        if let Err(error) = EnvFilter::try_new(&self.filter) {
-            faults.add(&format!("{key}.filter"), &format!("is not a valid log filter: {error}"));
+        if let Err(problem) = log_filter::check(&self.filter) {
+            faults.add(&format!("{key}.filter"), &problem);
         }
     }
 }

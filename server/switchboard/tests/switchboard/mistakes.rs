@@ -99,6 +99,17 @@ fn sizes_localhost_and_an_existing_folder_with_a_tilde_are_accepted() {
 }
 
 #[test]
+fn a_log_level_called_warning_is_refused_and_the_levels_are_named() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = command_in(dir.path(), "store --single --data data --listen 127.0.0.1:0");
+    store.env("SWITCHBOARD_LOG__FILTER", "warning");
+    let mut store = spawn(store);
+    assert_eq!(store.wait().unwrap().code(), Some(2));
+    let errors = store.stderr();
+    assert!(errors.contains("unknown level `warning`: use off, error, warn,"), "{errors}");
+}
+
+#[test]
 fn a_node_that_is_added_by_its_http_port_is_refused_with_that_address() {
     let dir = tempfile::tempdir().unwrap();
     let mut first = start_single_store(&dir.path().join("first"), &[]);
