@@ -233,6 +233,7 @@ impl RespConnection {
             self.drop_input();
         }
         self.count_commands();
+        self.session.client.activity.set_output_bytes(self.output.len());
         let queue = self.pipeline.size();
         let bytes = self.count_unfinished_bytes() + queue.bytes + self.output.memory_bytes();
         // Replies behind a step that has none keep no room, because that step may wait for it.
@@ -452,6 +453,13 @@ impl RespConnection {
         }
     }
 
+    fn report_status(&self) {
+        let mut status = self.session.report_status();
+        status.input_bytes = self.input.len();
+        status.free_input_bytes = self.input.capacity() - self.input.len();
+        status.argument_bytes = self.parser.buffered_bytes();
+    }
+
     fn parse_input(&mut self, read: usize) {
         self.session.forget_revoked_key();
         let commands = self.parse_commands();
@@ -464,8 +472,8 @@ impl RespConnection {
             self.parser.skip_command();
             self.has_unparsed = !self.input.is_empty();
         }
+        self.report_status();
         let session = &mut self.session;
-        session.client.activity.set_subscriber(session.subscriber.is_some());
         session.server().totals.commands.add(commands);
         session.server().totals.input_bytes.add(read);
         if session.is_logged_in() {

@@ -1,9 +1,9 @@
 //! The state of one client, and the commands that change it.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use switchboard_engine::ValueKey;
 use switchboard_node::{
     Scope, ValidApiKey, api_key_name, check_api_key, has_api_key, may_lack_api_key,
@@ -18,8 +18,11 @@ use crate::{
     replies::{encode_error, name_fields, parse_number, quote},
     results::RespResult,
     server::{
-        REDIS_VERSION, RespServer, channels::Subscriber, clients::ClientEntry,
-        name_room::NameCharge, stats::CommandId,
+        REDIS_VERSION, RespServer,
+        channels::Subscriber,
+        clients::{ClientEntry, ClientStatus},
+        name_room::NameCharge,
+        stats::CommandId,
     },
     step::{
         RespStep, ValueStamp,
@@ -160,6 +163,15 @@ impl RespSession {
     pub(crate) fn close_with(&mut self, error: RespError) {
         self.refuse(error);
         self.is_closing = true;
+    }
+
+    /// Tells `CLIENT LIST` that the client is active, and in which state.
+    pub(crate) fn report_status(&self) -> MutexGuard<'_, ClientStatus> {
+        let mut status = self.client.activity.status();
+        status.read_at = Some(Instant::now());
+        status.subscriptions = self.subscriber.as_ref().map_or([0; 3], |it| it.count_by_kind());
+        status.queued_commands = self.transaction.as_ref().map(|it| it.commands.len());
+        status
     }
 
     pub(crate) fn is_logged_in(&self) -> bool {

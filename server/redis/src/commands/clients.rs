@@ -1,6 +1,6 @@
 //! `CLIENT`. It knows only the connections of this node.
 
-use std::{net::SocketAddr, ops::RangeInclusive};
+use std::{collections::BTreeSet, net::SocketAddr, sync::atomic::Ordering::Relaxed};
 
 use bytes::Bytes;
 
@@ -9,7 +9,7 @@ use crate::{
     RespError, RespReply,
     replies::{parse_number, quote, unknown_subcommand},
     results::RespResult,
-    server::clients::{ClientDetails, ClientTable},
+    server::clients::{ClientDetails, ClientStatus, ClientTable},
     session::RespSession,
 };
 
@@ -21,13 +21,18 @@ pub(super) fn manage(session: &mut RespSession, words: &[Bytes]) -> RespResult<(
     let reply = match (&quote(&words[0]).to_ascii_lowercase()[..], &first[..], arguments) {
         ("id", _, []) => RespReply::Integer(client.id),
         ("getname", _, []) => RespReply::Bulk(client.name().map(Bytes::from)),
-        ("info", _, []) => list(table, client.id..=client.id),
-        ("list", _, []) => {
+        ("info", _, []) => {
+            drop(session.report_status());
+            RespReply::Verbatim(table.describe(client.id, describe).unwrap_or_default())
+        }
+        ("list", ..) => {
+            let filter = parse_list(arguments)?;
+            drop(session.report_status());
             let table = table.clone();
-            return session.plan.reply_later(move || list(&table, 0..=i64::MAX));
+            return session.plan.reply_later(move || list(&table, filter.as_ref()));
         }
         ("kill", _, [address]) => {
-            if kill(session, &[KillFilter::Address(parse_address(address))]) == 0 {
+            if kill(session, &[ClientFilter::Address(parse_address(address))]) == 0 {
                 return Err(RespError::fixed("ERR No such client"));
             }
             RespReply::OK
@@ -43,7 +48,7 @@ pub(super) fn manage(session: &mut RespSession, words: &[Bytes]) -> RespResult<(
         }
         // Nothing is evicted, so nothing has to be spared.
         ("no-evict" | "no-touch", "on" | "off", [_]) | ("setinfo", _, [_, _]) => RespReply::OK,
-        ("list" | "no-evict" | "no-touch", ..) => return Err(RespError::SYNTAX),
+        ("no-evict" | "no-touch", ..) => return Err(RespError::SYNTAX),
         (name @ ("id" | "getname" | "info" | "kill" | "setname" | "setinfo"), ..) => {
             return Err(RespError::argument_count(&format!("client|{name}")));
         }
@@ -55,24 +60,62 @@ pub(super) fn manage(session: &mut RespSession, words: &[Bytes]) -> RespResult<(
     session.plan.reply(&reply)
 }
 
-fn list(table: &ClientTable, ids: RangeInclusive<i64>) -> RespReply {
-    RespReply::Verbatim(table.describe(ids, describe))
+/// Returns `None` for all clients.
+fn parse_list(arguments: &[Bytes]) -> RespResult<Option<ClientFilter>> {
+    let option = arguments.first().map(|it| quote(it).to_ascii_lowercase());
+    let filter = match (option.as_deref(), arguments) {
+        (None, _) => None,
+        (Some("type"), [_, name]) => Some(parse_type(name)?),
+        (Some("id"), [_, ids @ ..]) if !ids.is_empty() => {
+            let ids: Result<BTreeSet<_>, _> = ids.iter().map(|id| parse_number(id)).collect();
+            let ids = ids.map_err(|_| RespError::fixed("ERR Invalid client ID"))?;
+            Some(ClientFilter::Ids(ids))
+        }
+        _ => return Err(RespError::SYNTAX),
+    };
+    Ok(filter)
 }
 
+fn list(table: &ClientTable, filter: Option<&ClientFilter>) -> RespReply {
+    RespReply::Verbatim(table.describe_all(|id, client| {
+        filter.is_none_or(|it| it.matches(id, client)).then(|| describe(id, client))
+    }))
+}
+
+/// Older releases of redis-py fail if one of the numbers is missing.
 fn describe(id: i64, client: &ClientDetails) -> String {
     let ClientDetails { address, database, name, library, library_version, activity, .. } = client;
+    let status = *activity.status();
+    let ClientStatus { input_bytes, free_input_bytes, argument_bytes, .. } = status;
     let age = client.connected_at.elapsed().as_secs();
+    let idle = status.read_at.unwrap_or(client.connected_at).elapsed().as_secs();
+    let flags = match (status.is_subscriber(), status.queued_commands.is_some()) {
+        (false, false) => "N",
+        (false, true) => "x",
+        (true, false) => "P",
+        (true, true) => "Px",
+    };
+    let [channels, patterns, shard_channels] = status.subscriptions;
+    let queued = status.queued_commands.map_or(-1, |count| count as i64);
+    let output_bytes = activity.output_bytes();
+    let all_output_bytes = output_bytes + client.account.inbox_bytes.load(Relaxed);
+    // The account leaves small buffers out.
+    let memory_bytes =
+        client.account.held_bytes().max(input_bytes + argument_bytes + all_output_bytes);
     let command = activity.last_command().map_or_else(|| "NULL".to_owned(), name_in_full);
     let commands = activity.commands();
     format!(
-        "id={id} addr={address} name={name} age={age} db={database} cmd={command} \
-         lib-name={library} lib-ver={library_version} tot-cmds={commands}\n"
+        "id={id} addr={address} name={name} age={age} idle={idle} flags={flags} db={database} \
+         sub={channels} psub={patterns} ssub={shard_channels} multi={queued} qbuf={input_bytes} \
+         qbuf-free={free_input_bytes} argv-mem={argument_bytes} obl={output_bytes} oll=0 \
+         omem={all_output_bytes} tot-mem={memory_bytes} cmd={command} lib-name={library} \
+         lib-ver={library_version} tot-cmds={commands}\n"
     )
 }
 
-/// A client is killed if it matches all filters. `None` stands for an address that is not valid.
-enum KillFilter {
-    Id(i64),
+/// Chooses the clients to list or to kill. `None` stands for an address that is not valid.
+enum ClientFilter {
+    Ids(BTreeSet<i64>),
     OtherId(i64),
     Address(Option<SocketAddr>),
     LocalAddress(Option<SocketAddr>),
@@ -82,21 +125,21 @@ enum KillFilter {
     AgeSecondsMin(u64),
 }
 
-impl KillFilter {
+impl ClientFilter {
     fn matches(&self, id: i64, client: &ClientDetails) -> bool {
         match *self {
-            Self::Id(wanted) => id == wanted,
+            Self::Ids(ref wanted) => wanted.contains(&id),
             Self::OtherId(spared) => id != spared,
             Self::Address(address) => address == Some(client.address),
             Self::LocalAddress(address) => address.is_some() && address == client.local_address(),
-            Self::IsSubscriber(wanted) => client.activity.is_subscriber() == wanted,
+            Self::IsSubscriber(wanted) => client.activity.status().is_subscriber() == wanted,
             Self::IsReplication => false,
             Self::AgeSecondsMin(seconds) => client.connected_at.elapsed().as_secs() >= seconds,
         }
     }
 }
 
-fn parse_filters(arguments: &[Bytes], own_id: i64) -> RespResult<Vec<KillFilter>> {
+fn parse_filters(arguments: &[Bytes], own_id: i64) -> RespResult<Vec<ClientFilter>> {
     // Each filter is tried on each client, while their table is locked.
     const FILTERS_MAX: usize = 16;
     if arguments.len() > 2 * FILTERS_MAX {
@@ -109,26 +152,33 @@ fn parse_filters(arguments: &[Bytes], own_id: i64) -> RespResult<Vec<KillFilter>
         let word = quote(value);
         match (&quote(name).to_ascii_lowercase()[..], &word.to_ascii_lowercase()[..]) {
             ("id", _) => match parse_number(value) {
-                Ok(id @ 1..) => filters.push(KillFilter::Id(id)),
+                Ok(id @ 1..) => filters.push(ClientFilter::Ids([id].into())),
                 _ => return Err(RespError::fixed("ERR client-id should be greater than 0")),
             },
-            ("addr", _) => filters.push(KillFilter::Address(parse_address(value))),
-            ("laddr", _) => filters.push(KillFilter::LocalAddress(parse_address(value))),
-            ("type", "normal") => filters.push(KillFilter::IsSubscriber(false)),
-            ("type", "pubsub") => filters.push(KillFilter::IsSubscriber(true)),
-            ("type", "master" | "replica" | "slave") => filters.push(KillFilter::IsReplication),
-            ("type", _) => return Err(RespError::new(format!("ERR Unknown client type '{word}'"))),
+            ("addr", _) => filters.push(ClientFilter::Address(parse_address(value))),
+            ("laddr", _) => filters.push(ClientFilter::LocalAddress(parse_address(value))),
+            ("type", _) => filters.push(parse_type(value)?),
             // The port has no users of its own, so all clients are this one.
             ("user", _) if word == "default" => {}
             ("user", _) => return Err(RespError::new(format!("ERR No such user '{word}'"))),
-            ("maxage", _) => filters.push(KillFilter::AgeSecondsMin(parse_age(value)?)),
+            ("maxage", _) => filters.push(ClientFilter::AgeSecondsMin(parse_age(value)?)),
             ("skipme", "yes") => spares_caller = true,
             ("skipme", "no") => spares_caller = false,
             _ => return Err(RespError::SYNTAX),
         }
     }
-    filters.extend(spares_caller.then_some(KillFilter::OtherId(own_id)));
+    filters.extend(spares_caller.then_some(ClientFilter::OtherId(own_id)));
     Ok(filters)
+}
+
+fn parse_type(name: &[u8]) -> RespResult<ClientFilter> {
+    let name = quote(name);
+    match &name.to_ascii_lowercase()[..] {
+        "normal" => Ok(ClientFilter::IsSubscriber(false)),
+        "pubsub" => Ok(ClientFilter::IsSubscriber(true)),
+        "master" | "replica" | "slave" => Ok(ClientFilter::IsReplication),
+        _ => Err(RespError::new(format!("ERR Unknown client type '{name}'"))),
+    }
 }
 
 fn parse_address(word: &[u8]) -> Option<SocketAddr> {
@@ -144,7 +194,7 @@ fn parse_age(word: &[u8]) -> RespResult<u64> {
 }
 
 /// Returns the number of killed clients. The caller itself still gets its reply.
-fn kill(session: &mut RespSession, filters: &[KillFilter]) -> usize {
+fn kill(session: &mut RespSession, filters: &[ClientFilter]) -> usize {
     let own_id = session.client.id;
     let mut kills_caller = false;
     let others = session.server().clients.kill(|id, client| {

@@ -237,6 +237,11 @@ impl Subscriber {
         self.names.iter().map(BTreeSet::len).sum()
     }
 
+    /// The number of subscriptions of each [`NameKind`].
+    pub(crate) fn count_by_kind(&self) -> [usize; 3] {
+        self.names.each_ref().map(BTreeSet::len)
+    }
+
     /// What a confirmation reports: sharded channels count apart from channels and patterns.
     pub(crate) fn count_like(&self, kind: NameKind) -> usize {
         let sharded = self.names[NameKind::ShardChannel as usize].len();

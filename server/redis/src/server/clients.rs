@@ -4,11 +4,10 @@ use std::{
     collections::BTreeMap,
     io,
     net::{Shutdown, SocketAddr},
-    ops::RangeInclusive,
     pin::Pin,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicU16, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     task::{Context, Poll},
     time::Instant,
@@ -40,6 +39,7 @@ pub(crate) struct ClientDetails {
     pub(crate) library: String,
     pub(crate) library_version: String,
     pub(crate) activity: Arc<ClientActivity>,
+    pub(crate) account: Arc<ClientAccount>,
 }
 
 impl ClientDetails {
@@ -49,12 +49,36 @@ impl ClientDetails {
     }
 }
 
-/// What changes with each command. Only the connection's own task writes it, and needs no lock.
+/// What changes with each command. Only the connection's own task writes it.
 #[derive(Default)]
 pub(crate) struct ClientActivity {
     commands: AtomicU64,
     last_command: AtomicU16,
-    is_subscriber: AtomicBool,
+    output_bytes: AtomicUsize,
+    /// The lock is held for one copy.
+    status: Mutex<ClientStatus>,
+}
+
+/// A connection as it was when it last read from its client.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct ClientStatus {
+    /// `None` before the first read.
+    pub(crate) read_at: Option<Instant>,
+    /// The subscriptions to channels, patterns and sharded channels.
+    pub(crate) subscriptions: [usize; 3],
+    /// The commands after `MULTI`. `None` outside a transaction.
+    pub(crate) queued_commands: Option<usize>,
+    /// The input that is not parsed yet, and the room behind it.
+    pub(crate) input_bytes: usize,
+    pub(crate) free_input_bytes: usize,
+    /// The arguments of a command that has not arrived whole.
+    pub(crate) argument_bytes: usize,
+}
+
+impl ClientStatus {
+    pub(crate) fn is_subscriber(&self) -> bool {
+        self.subscriptions != [0; 3]
+    }
 }
 
 /// A command's place in the table of commands, and the number of its subcommand from 1 on, or 0.
@@ -74,12 +98,17 @@ impl ClientActivity {
         (self.commands() > 0).then(|| self.last_command.load(Relaxed).to_ne_bytes())
     }
 
-    pub(crate) fn set_subscriber(&self, is_subscriber: bool) {
-        self.is_subscriber.store(is_subscriber, Relaxed);
+    /// Notes the bytes of replies that wait for the socket.
+    pub(crate) fn set_output_bytes(&self, bytes: usize) {
+        self.output_bytes.store(bytes, Relaxed);
     }
 
-    pub(crate) fn is_subscriber(&self) -> bool {
-        self.is_subscriber.load(Relaxed)
+    pub(crate) fn output_bytes(&self) -> usize {
+        self.output_bytes.load(Relaxed)
+    }
+
+    pub(crate) fn status(&self) -> MutexGuard<'_, ClientStatus> {
+        self.status.lock()
     }
 }
 
@@ -106,35 +135,45 @@ impl ClientTable {
         socket: SharedSocket,
         stop: CancellationToken,
     ) -> ClientEntry {
+        let to_stop = stop.clone();
+        let to_cut = socket.clone();
+        let close = move || {
+            to_stop.cancel();
+            to_cut.cut();
+        };
+        let account = ClientAccount::open(&self.budget, format!("Redis client {address}"), close);
         let activity = Arc::new(ClientActivity::default());
         let details = ClientDetails {
             address,
             socket: socket.clone(),
-            stop: stop.clone(),
+            stop,
             connected_at: Instant::now(),
             database: 0,
             name: String::new(),
             library: String::new(),
             library_version: String::new(),
             activity: activity.clone(),
+            account: account.clone(),
         };
-        let to_cut = socket.clone();
-        let close = move || {
-            stop.cancel();
-            to_cut.cut();
-        };
-        let account = ClientAccount::open(&self.budget, format!("Redis client {address}"), close);
         self.by_id.lock().insert(id, details);
         ClientEntry { id, address, account, socket, activity, table: self.clone() }
     }
 
-    /// Joins the lines that `describe` gives for the clients with these ids.
+    /// Joins the lines that `describe` gives for all clients.
+    pub(crate) fn describe_all(
+        &self,
+        describe: impl Fn(i64, &ClientDetails) -> Option<String>,
+    ) -> String {
+        self.by_id.lock().iter().filter_map(|(id, client)| describe(*id, client)).collect()
+    }
+
+    /// `None` if there is no such client.
     pub(crate) fn describe(
         &self,
-        ids: RangeInclusive<i64>,
+        id: i64,
         describe: fn(i64, &ClientDetails) -> String,
-    ) -> String {
-        self.by_id.lock().range(ids).map(|(id, client)| describe(*id, client)).collect()
+    ) -> Option<String> {
+        self.by_id.lock().get(&id).map(|client| describe(id, client))
     }
 
     /// Cuts the chosen connections without their replies, and returns their number. They leave the
