@@ -35,7 +35,7 @@ start_cell_stores() {
 start_cell_gateway() {
   start "gateway-$1" "$binary" gateway --store "${stores_of[$1]}" --name "gateway-$1" \
     --with-chat --chat-port 0 --listen 127.0.0.1:0 --listen-tcp 127.0.0.1:0 --listen-ws 127.0.0.1:0 \
-    --http 127.0.0.1:0 --insecure
+    --http 127.0.0.1:0 --accept-any-token
   wait_for "gateway-$1" '^ready'
   # shellcheck disable=SC2034 # for the caller
   gateway_of[$1]=tcp://$(listening "gateway-$1" gateway-tcp)

@@ -140,7 +140,7 @@ init_cluster() {
 start_chat_and_gateway() {
   start chat "$binary" chat --store "$stores" --name chat-1 --listen 127.0.0.1:0 --http 127.0.0.1:0
   start gateway "$binary" gateway --store "$stores" --name gateway-1 --listen 127.0.0.1:0 \
-    --listen-tcp 127.0.0.1:0 --listen-ws 127.0.0.1:0 --http 127.0.0.1:0
+    --listen-tcp 127.0.0.1:0 --listen-ws 127.0.0.1:0 --http 127.0.0.1:0 --accept-any-token
   wait_for chat '^ready'
   wait_for gateway '^ready'
 }

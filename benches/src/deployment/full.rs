@@ -11,6 +11,8 @@ use crate::run::BenchRun;
 /// A long interval between keepalives of devices. With the default of 30 s, a million devices on
 /// this machine would send 33,000 frames per second, and connections would not be idle.
 const KEEPALIVE: (&str, &str) = ("SWITCHBOARD_KEEPALIVE_MS", "600000");
+/// Has no effect in the runs that give the gateways a key.
+const ACCEPT_ANY_TOKEN: (&str, &str) = ("SWITCHBOARD_ACCEPT_ANY_TOKEN", "true");
 /// Deployments with up to this many gateways use the default lease duration. With more gateways,
 /// about a hundred processes share two cores while devices connect. A gateway may then wait longer
 /// for the CPU than its default lease lasts.
@@ -89,7 +91,7 @@ impl FullDeployment {
         let binary = quiet_binary(&environment)?;
         let start_chat = || binary.start_ready([&chat[..], &any_port].concat());
         let chat = (!is_chat_in_gateway).then(start_chat).transpose()?;
-        let binary = binary.with_variables([KEEPALIVE]);
+        let binary = binary.with_variables([KEEPALIVE, ACCEPT_ANY_TOKEN]);
         let start_gateway = |number: usize| {
             let name = format!("gateway-{number}");
             let mut arguments = vec!["gateway", "--name", &name, "--store", &addresses];

@@ -87,6 +87,7 @@ pub(crate) fn gateway_config(store: SocketAddr, name: &str) -> GatewayConfig {
         listen_ws: Some(ANY_PORT),
         http: ANY_PORT,
         reconcile_ms: 500,
+        accept_any_token: true,
         ..GatewayConfig::default()
     }
 }

@@ -121,8 +121,9 @@ impl TestBinary {
     }
 
     /// Starts a gateway with TCP and WebSocket for the stores at `store`, and waits until it listens.
+    /// Unless `flags` give it keys, it accepts any token.
     pub fn start_gateway(&self, store: &str, flags: &[&str]) -> Result<TestProcess> {
-        let gateway = ["gateway", "--store", store];
+        let gateway = ["gateway", "--accept-any-token", "--store", store];
         let address_flags = ["--listen", "--listen-tcp", "--listen-ws", "--http"];
         self.start_server(&[&gateway, flags].concat(), &address_flags)
     }

@@ -84,10 +84,13 @@ impl Cluster {
             }
         };
         let server: BoxFuture<'_, _> = match host {
-            Host::Node(id) => Box::pin(run_node(self.configure_node(id), self.disk(host), stopped)),
+            Host::Node(_) => {
+                let config = configure_node(host, &FOUNDERS, self.first_shards);
+                Box::pin(run_node(config, self.disk(host), stopped))
+            }
             Host::Chat(_) => Box::pin(run_chat(host, stopped)),
             Host::Gateway(_) => Box::pin(run_gateway(host, stopped)),
-            Host::Outside | Host::App(_) | Host::Recorder => panic!("{host} runs no server"),
+            _ => panic!("{host} runs no server of this cluster"),
         };
         let journal = self.journal.clone();
         let main_task = start_runtime(host).spawn(async move {
@@ -97,30 +100,34 @@ impl Cluster {
         });
         self.processes.lock().insert(host, ServerProcess { stop, main_task });
     }
-
-    fn configure_node(&self, id: u8) -> StoreConfig {
-        let host = Host::Node(id);
-        let mut config = StoreConfig {
-            data: "/data".into(),
-            node_id: id.into(),
-            listen: host.address(Port::Grpc),
-            http: host.address(Port::Http),
-            listen_resp: Some(host.address(Port::Redis)),
-            segment_bytes: SEGMENT_BYTES,
-            checkpoint_bytes: CHECKPOINT_BYTES,
-            ..StoreConfig::default()
-        };
-        if FOUNDERS.contains(&host) {
-            let peers = (1..).zip(list_addresses(&FOUNDERS, Port::Grpc));
-            config.peers = peers.map(|(id, address)| format!("{id}={address}")).collect();
-            config.shards = self.first_shards;
-            config.first_api_keys = vec![format!("redis={}", hex(&hash_key(REDIS_PASSWORD)))];
-        }
-        config
-    }
 }
 
-async fn run_node(
+/// A node among the `founders` creates a cluster with them.
+pub(crate) fn configure_node(host: Host, founders: &[Host], shards: u32) -> StoreConfig {
+    let node_id = |host: Host| u64::from(host.ip().octets()[3]);
+    let mut config = StoreConfig {
+        data: "/data".into(),
+        node_id: node_id(host),
+        listen: host.address(Port::Grpc),
+        http: host.address(Port::Http),
+        listen_resp: Some(host.address(Port::Redis)),
+        segment_bytes: SEGMENT_BYTES,
+        checkpoint_bytes: CHECKPOINT_BYTES,
+        ..StoreConfig::default()
+    };
+    if founders.contains(&host) {
+        let name_peer = |peer: &Host| format!("{}={}", node_id(*peer), peer.address(Port::Grpc));
+        config.single = founders.len() == 1;
+        if !config.single {
+            config.peers = founders.iter().map(name_peer).collect();
+        }
+        config.shards = shards;
+        config.first_api_keys = vec![format!("redis={}", hex(&hash_key(REDIS_PASSWORD)))];
+    }
+    config
+}
+
+pub(crate) async fn run_node(
     config: StoreConfig,
     disk: NodeDisk,
     stopped: impl Future<Output = ()>,
@@ -163,6 +170,7 @@ async fn run_gateway(host: Host, stopped: impl Future<Output = ()>) -> Result<()
         listen_tls: None,
         listen_ws: None,
         listen_quic: None,
+        accept_any_token: true,
         ..GatewayConfig::default()
     };
     let server = switchboard_gateway::start(config).await?;

@@ -40,6 +40,8 @@ gateway:
   chatConfig: ""
   # An OpenID provider that signs login tokens. Empty: login-key.pub in the gateways' Secret.
   authIssuer: ""
+  # The `aud` of your application's login tokens. Required with `authIssuer`.
+  authAudience: ""
   service:
     type: LoadBalancer
     annotations: {}

@@ -27,9 +27,6 @@ use crate::limits;
 
 pub use self::attachments::AttachmentsConfig;
 
-/// Issuers at which anybody can register an application and get the tokens of its users.
-const SHARED_ISSUERS: [&str; 2] = ["https://accounts.google.com", "https://appleid.apple.com"];
-
 settings! {
     /// The configuration of a gateway process. A program disables a listener for devices by setting
     /// its address to `None`.
@@ -71,8 +68,7 @@ settings! {
         /// 86,400,000. SIGHUP reloads them at once.
         pub tls_reload_ms: u64 = 10_000,
         /// Public keys that verify login tokens, as PEM, JWK or JWKS: files, or https:// URLs that
-        /// serve the keys. Without `auth_keys`, `auth_secret_file`, `auth_url` and `auth_issuer`,
-        /// every token is accepted.
+        /// serve the keys.
         ///
         /// A list, or a string with commas.
         #[serde(deserialize_with = "string_list")]
@@ -94,8 +90,8 @@ settings! {
         pub auth_issuer: Vec<String>,
         /// Audiences (`aud`) that login tokens may have.
         ///
-        /// A string or a list. If unset, a token with an audience is refused, because it may be
-        /// meant for another service. With discovery, such a token is accepted.
+        /// A string or a list. Required if keys are found by discovery. If unset, a token with an
+        /// audience is refused, because it may be meant for another service.
         #[serde(deserialize_with = "string_or_list")]
         #[flag(value = "AUD")]
         pub auth_audience: Vec<String>,
@@ -104,13 +100,18 @@ settings! {
         /// Dots lead into nested objects.
         #[flag(value = "CLAIM")]
         pub auth_user_claim: Option<String>,
+        /// Check no login token: whoever reaches the gateway can log in as any user. Has no effect
+        /// if `auth_keys`, `auth_secret_file`, `auth_url` or `auth_issuer` is set.
+        ///
+        /// A gateway does not start without one of these five settings.
+        #[flag]
+        pub accept_any_token: bool,
         /// A file with a public key that is accepted too, without turning discovery off. Not
         /// configurable: `dev` sets it.
         #[serde(skip)]
         pub additional_auth_key: Option<PathBuf>,
         #[shared(SharedSettings)]
         pub http: SocketAddr = loopback(7416),
-        /// This applies even if login tokens are not checked.
         #[shared(SharedSettings)]
         pub insecure: bool,
         #[shared(SharedSettings)]
@@ -152,9 +153,14 @@ settings! {
         #[serde(deserialize_with = "network_list")]
         pub trusted_proxies: Vec<IpNet>,
         /// Origins of the web pages that may open a WebSocket, such as `https://chat.example.org`.
-        /// A list, or a string with commas. Empty: all.
+        /// A list, or a string with commas. Empty: all. While `dev` checks no tokens, it allows
+        /// only these and the pages on loopback.
         #[serde(deserialize_with = "string_list")]
         pub allowed_origins: Vec<String>,
+        /// True if only pages on loopback and those of `allowed_origins` may open a WebSocket. Not
+        /// configurable: `dev` sets it.
+        #[serde(skip)]
+        pub expects_local_pages: bool,
         /// What one user may do in an hour.
         pub budgets: BudgetsConfig,
         /// Where attachments and backups of devices are stored.
@@ -211,10 +217,11 @@ impl Config for GatewayConfig {
     }
 }
 
-/// Whether a browser can send `text` as the origin of a page. Local files have the origin `null`.
+/// Whether a browser can send `text` as the origin of a page. Local files have the origin `null`,
+/// or `file://` in Electron.
 fn is_origin(text: &str) -> bool {
     let host = text.split_once("://").map(|(_, host)| host);
-    text == "null"
+    matches!(text, "null" | "file://")
         || host
             .is_some_and(|host| !host.is_empty() && !host.contains(['/', '*', ' ', '?', '#', '@']))
 }
@@ -237,7 +244,10 @@ impl GatewayConfig {
     }
 
     fn has_keys(&self) -> bool {
-        !self.auth_keys.is_empty() || self.auth_secret_file.is_some() || self.uses_discovery()
+        !self.auth_keys.is_empty()
+            || self.auth_secret_file.is_some()
+            || self.additional_auth_key.is_some()
+            || self.uses_discovery()
     }
 
     /// Whether the issuers are asked for their keys.
@@ -278,6 +288,13 @@ impl GatewayConfig {
         );
         if self.uses_discovery() {
             self.auth_issuer.iter().for_each(|issuer| self.validate_discovery(issuer, faults));
+            faults.check(
+                !self.auth_audience.is_empty(),
+                "auth_audience",
+                "is missing, so the tokens of `auth_issuer` for other applications could log in: \
+                 set it to the `aud` of your application's tokens (--auth-audience, or \
+                 `gateway.authAudience` in Helm)",
+            );
         }
     }
 
@@ -295,12 +312,6 @@ impl GatewayConfig {
             !issuer.contains(['?', '@']) && !issuer.contains("/.well-known/"),
             "auth_issuer",
             "must be the `iss` of the tokens, without credentials, a query or `/.well-known/…`",
-        );
-        faults.check(
-            !self.auth_audience.is_empty()
-                || !SHARED_ISSUERS.contains(&issuer.trim_end_matches('/')),
-            "auth_audience",
-            &format!("is missing: {issuer} also issues tokens for the applications of others"),
         );
     }
 
@@ -438,6 +449,7 @@ mod tests {
     fn login_settings_that_cannot_work_are_refused() {
         let with_issuer = |issuer: &str| GatewayConfig {
             auth_issuer: vec![issuer.to_owned()],
+            auth_audience: vec!["app".to_owned()],
             ..GatewayConfig::default()
         };
         assert!(with_issuer("https://login.example.org").checks_tokens());
@@ -447,11 +459,21 @@ mod tests {
             (with_issuer("app"), "`auth_issuer`"),
             (with_issuer("http://login.example.org"), "`auth_issuer`"),
             (with_issuer("https://a.org/.well-known/openid-configuration"), "`auth_issuer`"),
-            (with_issuer("https://accounts.google.com/"), "`auth_audience`"),
             (GatewayConfig { auth_user_claim, ..GatewayConfig::default() }, "`auth_user_claim`"),
         ] {
             assert!(describe_faults(&config).contains(key), "{config:?}");
         }
+    }
+
+    #[test]
+    fn an_issuer_needs_an_audience_if_its_keys_come_from_discovery() {
+        let discovering = GatewayConfig {
+            auth_issuer: vec!["https://login.example.org".to_owned()],
+            ..GatewayConfig::default()
+        };
+        assert!(describe_faults(&discovering).contains("`auth_audience` is missing"));
+        let with_keys = GatewayConfig { auth_keys: vec!["key.pub".to_owned()], ..discovering };
+        assert_eq!(describe_faults(&with_keys), "");
     }
 
     #[test]

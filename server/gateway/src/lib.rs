@@ -54,7 +54,9 @@ mod user_limits;
 
 pub use config::{AttachmentsConfig, BudgetsConfig, GatewayConfig};
 pub use login::WebSocketPort;
-pub use server::{GatewayServer, start, start_in, start_with, start_with_pages};
+pub use server::{
+    GatewayServer, require_login_check, start, start_in, start_with, start_with_pages,
+};
 pub use sessions::{
     delivery_service::PERMISSIONS as DELIVERY_PERMISSIONS,
     drain_service::PERMISSIONS as DRAIN_PERMISSIONS,

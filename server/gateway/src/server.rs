@@ -41,7 +41,7 @@ use crate::{
     },
     start_error::GatewayStartError,
     tokens::{TokenChecker, TokenVerifier},
-    transport::{Listeners, require_loopback},
+    transport::Listeners,
     user_limits::charging,
 };
 
@@ -69,9 +69,19 @@ pub struct GatewayServer {
     websocket_port: Option<WebSocketPort>,
 }
 
-/// Starts a gateway that checks login tokens as configured. If no check is configured, it accepts
-/// every token. In this case, the addresses for TLS and QUIC must be on loopback, unless `insecure`
-/// is set.
+/// Refuses a configuration that neither checks login tokens nor has `accept_any_token`.
+///
+/// # Errors
+/// [`GatewayStartError::NoLoginCheck`].
+pub fn require_login_check(config: &GatewayConfig) -> Result<(), GatewayStartError> {
+    if config.checks_tokens() || config.accept_any_token {
+        Ok(())
+    } else {
+        Err(GatewayStartError::NoLoginCheck)
+    }
+}
+
+/// Starts a gateway that checks login tokens as configured.
 ///
 /// # Errors
 /// See [`GatewayStartError`].
@@ -99,13 +109,7 @@ pub async fn start_with_pages(
     local: InProcessNetwork,
     pages: http::Router,
 ) -> Result<GatewayServer, GatewayStartError> {
-    if config.tls_cert.is_some() && !config.checks_tokens() {
-        for (key, address) in
-            [("listen_tls", config.listen_tls), ("listen_quic", config.listen_quic)]
-        {
-            require_loopback(&config, key, address, "accepting every token")?;
-        }
-    }
+    require_login_check(&config)?;
     launch(config, TokenVerifier::accept_any(), &local, pages)
 }
 
@@ -381,6 +385,7 @@ mod tests {
             listen_ws: None,
             listen_quic: None,
             http: any_port,
+            accept_any_token: true,
             ..GatewayConfig::default()
         };
         let server = start(config).await.unwrap();

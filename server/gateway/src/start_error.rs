@@ -16,15 +16,18 @@ pub enum GatewayStartError {
     /// An address cannot be bound.
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// An unprotected listener would be reachable from other machines.
-    #[error("`{key}` is {address}: {risk} beyond loopback needs `insecure = true` (--insecure)")]
+    /// No setting says how logins are checked.
+    #[error("it has no keys for login tokens, so a stranger could log in as any user")]
+    NoLoginCheck,
+    /// A listener without encryption would be reachable from other machines.
+    #[error(
+        "`{key}` is {address}: plain text beyond loopback needs `insecure = true` (--insecure)"
+    )]
     Insecure {
         /// The configuration key of the address.
         key: &'static str,
         /// The configured address.
         address: SocketAddr,
-        /// What is insecure at this address.
-        risk: &'static str,
     },
     /// The certificate or its key cannot be used.
     #[error(transparent)]
@@ -66,7 +69,7 @@ impl GatewayStartError {
     #[must_use]
     pub fn is_configuration_error(&self) -> bool {
         match self {
-            Self::Insecure { .. } | Self::Store(_) => true,
+            Self::NoLoginCheck | Self::Insecure { .. } | Self::Store(_) => true,
             Self::Identity(error) => is_wrong_content(error),
             Self::Credentials(error) => error.is_configuration_error(),
             Self::Tokens(error) => error.is_configuration_error(),

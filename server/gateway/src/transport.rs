@@ -19,7 +19,7 @@ mod upgrade;
 mod websocket;
 
 pub(crate) use self::{
-    listeners::{Listener, ListenerProtocol, Listeners, QuicListener, require_loopback},
+    listeners::{Listener, ListenerProtocol, Listeners, QuicListener},
     proxy_header::read_proxy_header,
     socket::{DeviceSocket, SocketEvent},
     tls::TlsStream,

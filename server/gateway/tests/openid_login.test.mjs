@@ -70,7 +70,8 @@ async function signIn(login) {
 test("devices log in before, during and after a rotation of keys", async (t) => {
   const [first, second] = [newKey("RS256"), newKey("ES384")];
   publish(first);
-  const server = await new Server(["--auth-issuer", issuer]).start();
+  const flags = ["--auth-issuer", issuer, "--auth-audience", CLIENT.client_id];
+  const server = await new Server(flags).start();
   t.after(() => server.kill());
   const device = (user, token, ...words) => {
     const flags = ["--as", user, "--token", token, "--gateway", server.addresses["gateway-tcp"]];

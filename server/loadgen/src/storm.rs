@@ -393,6 +393,8 @@ fn gateway_command(
     command.arg("gateway").args(arguments).args(["--name", name]);
     command.args(["--listen", ANY_PORT, "--http", ANY_PORT, "--listen-ws", ANY_PORT]);
     command.args(["--listen-tcp", &address.to_string()]);
+    // The gateway listens on loopback. It checks tokens if the environment gives it keys.
+    command.arg("--accept-any-token");
     // Only errors are logged, because warnings about the flood of devices are expected.
     command.env("SWITCHBOARD_LOG__FILTER", "error").stdin(Stdio::null());
     Ok(command)

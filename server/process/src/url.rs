@@ -108,7 +108,9 @@ pub fn hide_secrets(text: &str) -> String {
     shown + rest
 }
 
-pub(crate) fn is_loopback(uri: &Uri) -> bool {
+/// Whether the host of `uri` is `localhost` or a loopback address.
+#[must_use]
+pub fn is_loopback(uri: &Uri) -> bool {
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
     host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }

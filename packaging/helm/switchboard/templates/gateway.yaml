@@ -1,5 +1,9 @@
 {{- $labels := include "switchboard.labels" (list . "gateway") -}}
 {{- $identity := .Values.attachments.s3.webIdentity | default dict -}}
+{{- $isInConfig := regexMatch "(?m)^\\s*auth_(audience|keys|secret_file)\\s*=" (toString .Values.gateway.config) -}}
+{{- if and .Values.gateway.authIssuer (not .Values.gateway.authAudience) (not $isInConfig) -}}
+{{- fail "gateway.authAudience is missing: set it to the `aud` of your application's login tokens" -}}
+{{- end -}}
 # A gateway keeps its name over restarts, so that the sessions of its old process end at once.
 apiVersion: apps/v1
 kind: StatefulSet
@@ -64,6 +68,9 @@ spec:
             - {{ print "--auth-issuer=" . | quote }}
             {{- else }}
             - --auth-keys=/run/switchboard/login-key.pub
+            {{- end }}
+            {{- with .Values.gateway.authAudience }}
+            - {{ print "--auth-audience=" . | quote }}
             {{- end }}
             - --http=0.0.0.0:7416
             # For the HTTP port, which has no TLS. Certificates and login tokens are still checked.

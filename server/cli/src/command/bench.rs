@@ -211,12 +211,12 @@ impl BenchMessageArgs {
 ///
 /// Needs a running store and chat. This command starts its own gateways: some to be killed, the
 /// same number to take over, and one for devices that are not affected. To change settings of these
-/// gateways, set environment variables such as SWITCHBOARD_AUTH_KEYS. When all devices are
-/// connected, the gateways to be killed get SIGKILL at the same time. Devices reconnect with the
-/// backoff of the device library. Meanwhile, unaffected devices make look-ups and send messages at
-/// fixed rates. The processes that hold the devices run with a low priority. Exit code 1 if a
-/// device does not reconnect, a look-up still returns a killed gateway, or an accepted message does
-/// not arrive.
+/// gateways, set environment variables. Without SWITCHBOARD_AUTH_KEYS, they accept any token, on
+/// loopback. When all devices are connected, the gateways to be killed get SIGKILL at the same
+/// time. Devices reconnect with the backoff of the device library. Meanwhile, unaffected devices
+/// make look-ups and send messages at fixed rates. The processes that hold the devices run with a
+/// low priority. Exit code 1 if a device does not reconnect, a look-up still returns a killed
+/// gateway, or an accepted message does not arrive.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard bench storm

@@ -35,7 +35,7 @@ use super::{
     block_on_store,
     chat::start_chat,
     credentials::require_roles,
-    gateway::gateway_error,
+    gateway::{ANY_TOKEN_WARNING, gateway_error},
     server::{
         ConfigArgs, RunningServer, ServerLayout, address_of, announce_addresses, log_long_wait,
         shutdown_on_signals, start_traces,
@@ -57,8 +57,10 @@ const CERTIFICATE_DAYS: u32 = 365;
 
 /// Run store, chat and gateway in one process, for development
 ///
-/// Devices can log in with any token, unless you set --auth-keys, --auth-secret-file, --auth-url or
-/// --auth-issuer. The file of --config takes the settings of all three servers.
+/// While all its addresses are on loopback, devices need no login token, unless you set
+/// --auth-keys, --auth-secret-file, --auth-url or --auth-issuer. Beyond loopback, they need one that
+/// is signed with `token-key` in the data directory.
+/// The file of --config takes the settings of all three servers.
 /// Messages are kept in the data directory when `dev` is restarted. Store, chat and gateway share
 /// the certificate in --cluster-cert, so it needs the roles node, chat and gateway.
 #[derive(Debug, Args)]
@@ -86,7 +88,7 @@ const HEADINGS: [(&str, &[&str]); 6] = [
     ("Redis clients", &["listen_resp", "resp_", "tls_resp_"]),
     ("Addresses", &["listen_", "http_", "free_ports", "insecure"]),
     ("Certificate for devices", &["tls_"]),
-    ("Login tokens", &["auth_"]),
+    ("Login tokens", &["auth_", "accept_any_token"]),
     ("Store", &["shards", "replace_after_ms"]),
     ("Wake-ups and events", &["push.", "events."]),
 ];
@@ -169,9 +171,9 @@ async fn serve(config: &DevConfig, data: &Path) -> Result<(), CommandError> {
         Some(configured) => configured,
         None => issue_certificate(config, data).context("cannot create a certificate")?,
     };
-    let token_key = prepare_token_key(&mut gateway_config, data)?;
+    let token_key = prepare_logins(&mut gateway_config, config.is_on_loopback(), data)?;
     let gateway_config = GatewayConfig {
-        store: store_addresses.clone(),
+        store: store_addresses,
         listen: config.listen_gateway,
         listen_tcp: config.listen_tcp,
         listen_tls: config.listen_tls,
@@ -228,14 +230,23 @@ async fn serve(config: &DevConfig, data: &Path) -> Result<(), CommandError> {
     failure.map_or(Ok(()), |failure| Err(CommandError::new(failure)))
 }
 
-/// Returns the path of the token signing key to use in the printed instructions, or `None` if the
-/// gateway requires no tokens. Uses the shared secret if one is configured. Otherwise uses a key in
-/// the data directory, creates it if missing, and configures the gateway to accept it.
-fn prepare_token_key(
+/// Decides who may log in. Returns the path of the key that signs the tokens of the printed
+/// commands, or `None` if the gateway requires no tokens.
+fn prepare_logins(
     gateway: &mut GatewayConfig,
+    is_on_loopback: bool,
     data: &Path,
 ) -> Result<Option<PathBuf>, CommandError> {
-    if !gateway.checks_tokens() || gateway.auth_secret_file.is_some() {
+    if !gateway.checks_tokens() && (is_on_loopback || gateway.accept_any_token) {
+        if !is_on_loopback {
+            tracing::warn!("{ANY_TOKEN_WARNING}");
+        }
+        gateway.accept_any_token = true;
+        // A page from anywhere reaches loopback through the browser of this machine.
+        gateway.expects_local_pages = true;
+        return Ok(None);
+    }
+    if gateway.auth_secret_file.is_some() {
         return Ok(gateway.auth_secret_file.clone());
     }
     let key = data.join("token-key");
@@ -312,13 +323,17 @@ fn print_instructions(
     api_key: Option<String>,
 ) {
     let default = DevConfig::default().listen_tcp;
-    let gateway = address_of(listeners, "gateway-tcp").filter(|address| Some(*address) != default);
+    let gateway = address_of(listeners, "gateway-tcp").map(reachable);
+    let gateway = gateway.filter(|address| Some(*address) != default);
     let gateway = gateway.map_or_else(String::new, |address| format!(" --gateway {address}"));
-    let quic =
-        address_of(listeners, "gateway-quic").map_or_else(String::new, |quic| quic.to_string());
-    let token = |user| token_key.map_or_else(String::new, |key| token_flag(config, user, key));
+    let quic = address_of(listeners, "gateway-quic").map(reachable);
+    let quic = quic.map_or_else(String::new, |quic| quic.to_string());
+    let mint = |user| token_key.map(|key| mint_command(config, user, key));
+    let token = |user| mint(user).map_or_else(String::new, |it| format!(" --token \"$({it})\""));
     let alice = token("alice");
     let bob = token("bob");
+    let page_token =
+        mint("alice").map_or_else(String::new, |it| format!("Each needs a token:   {it}\n"));
     let pages = reachable(address_of(listeners, "store-http").unwrap_or(config.http_store));
     let store = store_flags(config, listeners);
     let ca = match config.servers.gateway.tls_cert {
@@ -337,7 +352,7 @@ fn print_instructions(
     telemetry::print(&format!(
         "\nPut a value:          switchboard value put greeting hello --ttl 1h{store}\n\
          and get it:           switchboard value get greeting{store}\n\n\
-         In two browser tabs:  open http://{pages}/chat/\n\n\
+         In two browser tabs:  open http://{pages}/chat/\n{page_token}\n\
          In another terminal:  switchboard device --as alice{gateway}{alice} chat bob\n\
          and in a third one:   switchboard device --as bob{gateway}{bob} chat alice\n\n\
          The console:          http://{pages}/{sign_in}\n\
@@ -366,9 +381,8 @@ fn store_flags(config: &DevConfig, listeners: &[(&'static str, SocketAddr)]) -> 
     flags.iter().map(|flag| format!(" {}", quote_argument(flag))).collect()
 }
 
-/// Formats the `--token` flag for a printed `switchboard device` command. The value is a shell
-/// command substitution that mints the token.
-fn token_flag(config: &DevConfig, user: &str, key: &Path) -> String {
+/// Formats the command that prints a token for `user`.
+fn mint_command(config: &DevConfig, user: &str, key: &Path) -> String {
     let flag = |name, value: Option<&String>| {
         value.map_or_else(String::new, |value| format!(" --{name} {}", quote_argument(value)))
     };
@@ -381,5 +395,27 @@ fn token_flag(config: &DevConfig, user: &str, key: &Path) -> String {
     .concat();
     let key = std::path::absolute(key).unwrap_or_else(|_| key.to_owned());
     let key = quote_argument(&key.display().to_string());
-    format!(" --token \"$(switchboard token mint --user {user} --key {key}{claims})\"")
+    format!("switchboard token mint --user {user} --key {key}{claims}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn beyond_loopback_dev_checks_tokens_with_a_key_that_it_keeps() {
+        let data = tempfile::tempdir().unwrap();
+        let prepare = |mut gateway: GatewayConfig| {
+            let key = prepare_logins(&mut gateway, false, data.path()).unwrap();
+            (gateway, key.map(|path| fs::read(path).unwrap()))
+        };
+        let (gateway, key) = prepare(GatewayConfig { insecure: true, ..GatewayConfig::default() });
+        assert!(gateway.checks_tokens() && key.is_some());
+        assert!(!gateway.expects_local_pages, "the web chat has the name of any machine");
+        assert_eq!(prepare(GatewayConfig::default()).1, key);
+
+        let (open, key) =
+            prepare(GatewayConfig { accept_any_token: true, ..GatewayConfig::default() });
+        assert!(!open.checks_tokens() && key.is_none() && open.expects_local_pages);
+    }
 }

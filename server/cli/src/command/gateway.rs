@@ -35,21 +35,33 @@ use crate::command::{
     server::{RunningServer, config_error},
 };
 
+pub(super) const ANY_TOKEN_WARNING: &str =
+    "`accept_any_token` is set: whoever reaches the gateway can log in as any user";
+
+/// What to do if a gateway has no keys for login tokens.
+const LOGIN_KEY_HELP: &str = "make a key, and give its public half to the gateway:
+
+  switchboard token key login-key
+  switchboard gateway --auth-keys login-key.pub         or `auth_keys` in the file of --config
+  switchboard token mint --user alice --key login-key   prints a token for a device
+
+To go on without checking logins, set SWITCHBOARD_ACCEPT_ANY_TOKEN=true (--accept-any-token).";
+
 /// Run a gateway, which devices connect to over TCP, WebSocket, TLS and QUIC
 ///
-/// Any number of gateways can run, each with its own name. For a second one on the same machine,
-/// add --listen 127.0.0.1:0.
+/// A gateway needs keys for login tokens: --auth-keys, --auth-secret-file, --auth-url or
+/// --auth-issuer. Any number of gateways can run, each with its own name. For a second one on the
+/// same machine, add --listen 127.0.0.1:0.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  switchboard gateway --store 127.0.0.1:7400 --name gateway-1
+  switchboard token key login-key
+  switchboard gateway --with-chat --auth-keys login-key.pub
+  switchboard gateway --with-chat --web-chat --auth-keys login-key.pub
   switchboard gateway --store 10.0.0.1:7400 --name gateway-2 \\
-      --listen 10.0.0.6:7415 \\
+      --listen 10.0.0.6:7415 --auth-keys login-key.pub \\
       --listen-tcp 0.0.0.0:7410 --listen-ws 0.0.0.0:7412 --insecure
   switchboard gateway --name gateway-3 --tls-cert certs/gateway-3.pem \\
       --tls-key certs/gateway-3.key --auth-keys login-key.pub
-  switchboard gateway --name gateway-1 --with-chat
-  switchboard gateway --with-chat --web-chat --auth-keys login-key.pub
-  switchboard gateway --name gateway-2 --with-chat --listen 127.0.0.1:0
   switchboard gateway --name gateway-1 --print-config")]
 pub(crate) struct GatewayCommand {
     #[command(flatten)]
@@ -75,6 +87,7 @@ impl GatewayCommand {
         start_traces(&config.traces, name.map_or(config.listen.to_string(), String::clone))?;
         let sources = self.config.sources(&self.flags.values)?;
         let chat = self.chat.load(&config)?;
+        check_logins(&config)?;
         let servers = RunningServers::default();
         let mut pages = Router::new();
         let mut push_key = None;
@@ -109,10 +122,15 @@ fn check_web_chat(config: &GatewayConfig) -> Result<(), CommandError> {
     if config.listen_ws.is_none() {
         return Err(CommandError::usage("--web-chat needs WebSocket: set --listen-ws"));
     }
+    Ok(())
+}
+
+/// Runs before the chat of `--with-chat` starts, so that a refused gateway registers nothing.
+fn check_logins(config: &GatewayConfig) -> Result<(), CommandError> {
+    switchboard_gateway::require_login_check(config)
+        .map_err(|error| gateway_error(&error, ServerLayout::Separate))?;
     if !config.checks_tokens() {
-        tracing::warn!(
-            "everybody who reaches the web chat can log in as any user: set `auth_keys`"
-        );
+        tracing::warn!("{ANY_TOKEN_WARNING}");
     }
     Ok(())
 }
@@ -160,6 +178,9 @@ fn find_listener<'a>(config: &'a mut GatewayConfig, key: &str) -> Option<&'a mut
 pub(super) fn gateway_error(error: &GatewayStartError, layout: ServerLayout) -> CommandError {
     match error {
         GatewayStartError::Bind(error) => layout.bind_error("gateway", error),
+        GatewayStartError::NoLoginCheck => {
+            start_error("gateway", error, true).with_help(LOGIN_KEY_HELP)
+        }
         _ => start_error("gateway", error, error.is_configuration_error()),
     }
 }
@@ -300,6 +321,7 @@ mod tests {
             listen_tcp: Some(taken),
             listen_ws: Some(taken),
             http: taken,
+            accept_any_token: true,
             ..GatewayConfig::default()
         };
         config.attachments.directory = Some(dir.path().to_owned());

@@ -278,7 +278,7 @@ async fn handle_websocket_connection(
         let find_client = |headers: &_| {
             address = client_of_request(&config.trusted_proxies, peer, headers);
         };
-        upgrade(&mut whole, hello_deadline, &config.allowed_origins, find_client).await
+        upgrade(&mut whole, hello_deadline, config, find_client).await
     };
     if let Err(status) = Box::pin(upgrading).await {
         debug!(%address, %status, "WebSocket refused");

@@ -40,14 +40,21 @@ pub(crate) struct TokenGrant {
     pub(crate) issued_at_ms: u64,
     /// Whether the issuer has cut the time of issue to whole seconds.
     pub(crate) has_whole_seconds: bool,
+    /// Whether the token is valid for every device of its user.
+    pub(crate) names_no_device: bool,
     /// Whether the device may give its user a new key.
     pub(crate) may_reset: bool,
 }
 
 impl TokenGrant {
     /// The grant that every login gets if the gateway does not check tokens.
-    pub(crate) const UNLIMITED: Self =
-        Self { expires_at_s: 0, issued_at_ms: 0, has_whole_seconds: false, may_reset: true };
+    pub(crate) const UNLIMITED: Self = Self {
+        expires_at_s: 0,
+        issued_at_ms: 0,
+        has_whole_seconds: false,
+        names_no_device: false,
+        may_reset: true,
+    };
 
     /// Whether the token expired more than [`CLOCK_SKEW_MAX`] ago. The margin allows for clock
     /// skew.
@@ -90,10 +97,8 @@ pub(crate) fn device_in_token(token: &str) -> Option<u32> {
 pub(crate) struct ExpectedClaims {
     /// Empty: any issuer.
     pub(crate) issuers: Vec<String>,
+    /// A token that has an `aud` must name one of these (RFC 7519).
     pub(crate) audiences: Vec<String>,
-    /// True if `aud` is not checked. If false, a token that has an `aud` must name one of
-    /// `audiences` (RFC 7519).
-    pub(crate) accepts_any_audience: bool,
     pub(crate) user_claim: Option<String>,
 }
 
@@ -122,8 +127,7 @@ impl Claims {
         self.check_device(hello, expected.user_claim.as_deref().unwrap_or(SUBJECT_CLAIM))?;
         let is_of_issuer = with_joined(&expected.issuers).any(|it| self.is_issued_by(&it));
         require(expected.issuers.is_empty() || is_of_issuer, TokenRefusal::Issuer)?;
-        let is_for_gateway = expected.accepts_any_audience || self.is_for(&expected.audiences);
-        require(is_for_gateway, TokenRefusal::Audience)?;
+        require(self.is_for(&expected.audiences), TokenRefusal::Audience)?;
         self.check_times(unix_ms)
     }
 
@@ -195,6 +199,7 @@ impl Claims {
             // A token without `iat` counts as older than every revocation.
             issued_at_ms: issued_at_ms.unwrap_or(1).max(1),
             has_whole_seconds: self.get("iat").is_some_and(|time| !time.is_f64()),
+            names_no_device: self.get("device").is_none(),
             may_reset: self.get("reset").is_none_or(|it| *it == true || *it == "true"),
         };
         require(!grant.has_expired(unix_ms), TokenRefusal::Expired)?;

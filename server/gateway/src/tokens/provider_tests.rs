@@ -115,6 +115,10 @@ fn checker_with_settings(toml: &str) -> TokenChecker {
     new_checker(&ConfigSources::new().file(Some(&file)).load().unwrap())
 }
 
+fn checker_with_discovery(issuers: &[&str]) -> TokenChecker {
+    checker_with_settings(&format!("auth_issuer = {issuers:?}\nauth_audience = 'app'"))
+}
+
 fn checker_with_file(setting: &str, content: &str, more_settings: &str) -> TokenChecker {
     let dir = tempfile::tempdir().unwrap();
     let file = write_file(&dir, "key", content);
@@ -312,10 +316,10 @@ async fn a_discovered_key_signs_only_for_its_own_issuer() {
     let keys = [RsaKey::new(), RsaKey::new()];
     let one = provider.publish("/one", &[keys[0].jwk(&json!({}))]);
     let two = provider.publish("/two/", &[keys[1].jwk(&json!({}))]);
-    let checker = checker_with_settings(&format!("auth_issuer = ['{one}/', '{two}']"));
+    let checker = checker_with_discovery(&[&format!("{one}/"), &two]);
     let wrong = Err(TokenRefusal::Issuer);
     for (key, issuer, result) in [(0, &one, Ok(())), (1, &two, Ok(())), (0, &two, wrong)] {
-        let token = keys[key].token("RS256", &json!({ "iss": issuer, "aud": "any" }));
+        let token = keys[key].token("RS256", &json!({ "iss": issuer, "aud": "app" }));
         assert_eq!(log_in(&checker, "alice", &token).await, result);
     }
 }
@@ -326,8 +330,8 @@ async fn a_key_set_without_a_usable_key_removes_the_last_one() {
     let key = RsaKey::new();
     for rest in [vec![], vec![key.jwk(&json!({ "use": "enc", "alg": "RSA-OAEP" }))]] {
         let issuer = provider.publish("", &[key.jwk(&json!({}))]);
-        let checker = checker_with_settings(&format!("auth_issuer = '{issuer}'"));
-        let token = key.token("RS256", &json!({ "iss": issuer }));
+        let checker = checker_with_discovery(&[&issuer]);
+        let token = key.token("RS256", &json!({ "iss": issuer, "aud": "app" }));
         assert_eq!(log_in(&checker, "alice", &token).await, Ok(()));
         provider.publish("", &rest);
         advance_to_next_key_fetch().await;
@@ -344,7 +348,7 @@ async fn a_permanent_problem_with_keys_is_an_alarm_until_it_is_corrected() {
     let key = RsaKey::new();
     let issuer = &provider.url;
     let path = "/.well-known/openid-configuration";
-    let token = key.token("RS256", &json!({ "iss": issuer }));
+    let token = key.token("RS256", &json!({ "iss": issuer, "aud": "app" }));
     for (document, cause) in [
         (None, "answers 404"),
         (Some(json!({ "error": "no such realm" })), "has no key"),
@@ -352,7 +356,7 @@ async fn a_permanent_problem_with_keys_is_an_alarm_until_it_is_corrected() {
         (Some(json!({ "issuer": issuer, "jwks_uri": "ftp://127.0.0.1/" })), "`jwks_uri`"),
     ] {
         *provider.documents.lock() = document.map(|it| (path.to_owned(), it)).into_iter().collect();
-        let checker = checker_with_settings(&format!("auth_issuer = '{issuer}'"));
+        let checker = checker_with_discovery(&[issuer]);
         for _ in 0..2 {
             assert_eq!(log_in(&checker, "alice", &token).await, Err(TokenRefusal::NoKeys));
         }

@@ -5,7 +5,6 @@ use std::{path::Path, sync::Arc, time::Duration};
 use switchboard_api::{alarm, device::v1::Hello, limits::TOKEN_BYTES_MAX};
 use switchboard_process::http_client::{HttpClient, tls_config};
 use switchboard_sdk::Alarms;
-use tracing::warn;
 
 use super::{
     TokenVerifier,
@@ -74,12 +73,8 @@ impl TokenChecker {
         let expected = ExpectedClaims {
             issuers: config.auth_issuer.clone(),
             audiences: config.auth_audience.clone(),
-            accepts_any_audience: config.uses_discovery() && config.auth_audience.is_empty(),
             user_claim: config.auth_user_claim.clone(),
         };
-        if expected.accepts_any_audience {
-            warn!("tokens for any application of the issuer can log in: set `auth_audience`");
-        }
         let http = Arc::new(HttpClient::new(tls_config([])?));
         let url = config.auth_url.as_ref().map(|url| url.parse()).transpose()?;
         let service =

@@ -80,8 +80,10 @@ impl Listeners {
             ("listen_tcp", "gateway-tcp", config.listen_tcp, ListenerProtocol::Tcp),
             ("listen_ws", "gateway-ws", config.listen_ws, ListenerProtocol::WebSocket),
         ] {
-            require_loopback(config, key, address, "plain text")?;
             if let Some(address) = address {
+                if !config.insecure && !address.ip().is_loopback() {
+                    return Err(GatewayStartError::Insecure { key, address });
+                }
                 let socket = ports.limit(bind(key, address)?, protocol.port_rule());
                 tcp.push(Listener { name, socket, protocol });
             }
@@ -121,21 +123,5 @@ impl Listeners {
             addresses.push(("gateway-quic", listener.endpoint.local_addr()?));
         }
         Ok(addresses)
-    }
-}
-
-/// Refuses an address that other machines can reach, unless the configuration allows it. `risk`
-/// says what would be insecure at this address.
-pub(crate) fn require_loopback(
-    config: &GatewayConfig,
-    key: &'static str,
-    address: Option<SocketAddr>,
-    risk: &'static str,
-) -> Result<(), GatewayStartError> {
-    match address {
-        Some(address) if !config.insecure && !address.ip().is_loopback() => {
-            Err(GatewayStartError::Insecure { key, address, risk })
-        }
-        _ => Ok(()),
     }
 }

@@ -181,7 +181,8 @@ mod tests {
         let uri = "ws://localhost/".parse().unwrap();
         let request = ClientRequestBuilder::new(uri).with_sub_protocol(SUBPROTOCOL);
         let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
-        let accepting = upgrade(&mut stream, deadline, &[], |_| {});
+        let config = crate::GatewayConfig::default();
+        let accepting = upgrade(&mut stream, deadline, &config, |_| {});
         let (accepted, device) = tokio::join!(accepting, client_async(request, device));
         accepted.unwrap();
         (DeviceSocket::websocket(stream).await, device.unwrap().0)

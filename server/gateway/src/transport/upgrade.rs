@@ -1,6 +1,7 @@
 //! The HTTP request that opens a WebSocket. A request that is refused gets a status and a reason.
 //! If the gateway only closed the connection, proxies and browsers would report a broken network.
 
+use switchboard_process::url::is_loopback;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt as _},
     time::{Instant, timeout_at},
@@ -11,28 +12,27 @@ use tokio_tungstenite::{
         Error as WebSocketError,
         error::ProtocolError,
         handshake::server::{ErrorResponse, Request, Response, write_response},
-        http::{HeaderMap, HeaderValue, StatusCode, header},
+        http::{HeaderMap, HeaderValue, StatusCode, Uri, header},
     },
 };
+
+use crate::config::GatewayConfig;
 
 /// The WebSocket subprotocol of the device protocol.
 pub(super) const SUBPROTOCOL: &str = "switchboard.v1";
 
 /// Answers the HTTP upgrade request at the start of `stream`, which has to arrive by `deadline`.
 /// Passes its headers to `on_headers`. Returns the status if the request was refused.
-///
-/// `allowed_origins` are the origins of web pages that may connect. An empty list allows all
-/// origins.
 pub(crate) async fn upgrade<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     deadline: Instant,
-    allowed_origins: &[String],
+    config: &GatewayConfig,
     on_headers: impl FnOnce(&HeaderMap) + Unpin,
 ) -> Result<(), StatusCode> {
     #[allow(clippy::result_large_err)]
     let answer = |request: &Request, mut response: Response| -> Result<Response, ErrorResponse> {
         on_headers(request.headers());
-        check_headers(request.headers(), allowed_origins)?;
+        check_headers(request.headers(), config)?;
         let subprotocol = HeaderValue::from_static(SUBPROTOCOL);
         response.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, subprotocol);
         Ok(response)
@@ -54,11 +54,10 @@ pub(crate) async fn upgrade<S: AsyncRead + AsyncWrite + Unpin>(
 }
 
 #[allow(clippy::result_large_err)]
-fn check_headers(headers: &HeaderMap, allowed_origins: &[String]) -> Result<(), ErrorResponse> {
+fn check_headers(headers: &HeaderMap, config: &GatewayConfig) -> Result<(), ErrorResponse> {
     // Only browsers send an origin. Scripts of a page cannot change it.
     if let Some(origin) = headers.get(header::ORIGIN)
-        && !allowed_origins.is_empty()
-        && !allowed_origins.iter().any(|it| it.as_bytes().eq_ignore_ascii_case(origin.as_bytes()))
+        && !is_allowed_origin(origin, config)
     {
         let reason = "pages of this origin may not connect: see `allowed_origins` of the gateway";
         return Err(build_refusal(StatusCode::FORBIDDEN, reason));
@@ -74,6 +73,26 @@ fn check_headers(headers: &HeaderMap, allowed_origins: &[String]) -> Result<(), 
         return Err(build_refusal(StatusCode::BAD_REQUEST, reason));
     }
     Ok(())
+}
+
+fn is_allowed_origin(origin: &HeaderValue, config: &GatewayConfig) -> bool {
+    let origin = origin.as_bytes();
+    if config.allowed_origins.iter().any(|it| it.as_bytes().eq_ignore_ascii_case(origin)) {
+        return true;
+    }
+    if config.expects_local_pages {
+        is_local_origin(origin)
+    } else {
+        config.allowed_origins.is_empty()
+    }
+}
+
+/// No name is resolved, because the owner of any name can point it to loopback. The origin `null`
+/// is not local, because any page can give it to a frame.
+fn is_local_origin(origin: &[u8]) -> bool {
+    let Ok(uri) = Uri::try_from(origin) else { return false };
+    // Browsers keep the names below `localhost` on loopback (RFC 6761, section 6.3).
+    is_loopback(&uri) || uri.host().is_some_and(|host| host.ends_with(".localhost"))
 }
 
 fn refusal_from_error(error: &WebSocketError) -> ErrorResponse {

@@ -46,7 +46,8 @@ fn a_gateway_that_gets_no_keys_through_its_proxy_is_not_ready_and_fails_the_stat
     let mut store = start_process(dev_args(data.path()));
     let store_address = store.wait_ready().unwrap()["store-grpc"].to_string();
     let mut gateway = command(["gateway", "--store", &store_address, "--insecure"]);
-    gateway.args(["--auth-issuer", "http://login.test"]).env("http_proxy", proxy);
+    gateway.args(["--auth-issuer", "http://login.test", "--auth-audience", "app"]);
+    gateway.env("http_proxy", proxy);
     for listener in ["--listen", "--http", "--listen-tcp", "--listen-ws"] {
         gateway.args([listener, "127.0.0.1:0"]);
     }
@@ -76,8 +77,8 @@ fn dev_sends_events_and_accepts_the_tokens_that_it_tells_how_to_mint() {
     fs::write(path("secret"), "x".repeat(32)).unwrap();
     let (url, requests) = serve(StatusCode::OK, r#"{"keys": []}"#);
     let events = ["--events-webhook", &url, "--events-secret-file", &path("secret")];
-    let logins = ["--auth-issuer", &url, "--auth-user-claim", "uid"];
-    let dev = DevServer::start_with(&dir.path().join("data"), &[events, logins].concat());
+    let logins = ["--auth-issuer", &url, "--auth-audience", "app", "--auth-user-claim", "uid"];
+    let dev = DevServer::start_with(&dir.path().join("data"), &[&events[..], &logins].concat());
     let mint = dev.process.wait_for_message("--token \"$(switchboard ");
     let token = run_successfully(mint.split_once(')').unwrap().0.split(' '));
     run_successfully(dev.device_args("alice", &["--token", token.trim(), "recv"]));

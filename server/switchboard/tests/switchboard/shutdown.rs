@@ -40,7 +40,7 @@ fn a_gateway_and_a_chat_stop_cleanly_without_their_store() {
     let store_address = store.wait_ready().unwrap()["store-grpc"].to_string();
     let any_port = "127.0.0.1:0";
     let listen = ["--listen", any_port, "--http", any_port, "--store", &store_address];
-    let devices = ["--listen-tcp", any_port, "--listen-ws", any_port];
+    let devices = ["--listen-tcp", any_port, "--listen-ws", any_port, "--accept-any-token"];
     let mut gateway =
         start_process(["gateway", "--name", "g"].iter().chain(&listen).chain(&devices));
     let mut chat = start_process(["chat", "--name", "c"].iter().chain(&listen));
@@ -103,7 +103,7 @@ fn sighup_ends_no_server() {
     let store_address = store.wait_ready().unwrap()["store-grpc"].to_string();
     let any_port = "127.0.0.1:0";
     let listen = ["--listen", any_port, "--http", any_port, "--store", &store_address];
-    let devices = ["--listen-tcp", any_port, "--listen-ws", any_port];
+    let devices = ["--listen-tcp", any_port, "--listen-ws", any_port, "--accept-any-token"];
     let gateway = start_process(["gateway"].iter().chain(&listen).chain(&devices));
     let chat = start_process(["chat"].iter().chain(&listen));
     let dev = start_process(dev_args(&dir.path().join("dev")));

@@ -38,7 +38,7 @@ fn a_server_exits_with_1_if_a_key_file_is_missing_and_with_2_if_its_content_is_w
         let events = vec!["--events-webhook", "http://127.0.0.1/", "--events-secret-file", file];
         for args in [
             [gateway.clone(), vec!["--auth-keys", file]],
-            [gateway, certificate.clone()],
+            [[gateway, vec!["--accept-any-token"]].concat(), certificate.clone()],
             [vec!["chat"], events],
             [vec!["store", "--single", "--data", data], certificate],
         ] {
@@ -94,8 +94,8 @@ fn the_error_for_an_address_in_use_names_the_flag_that_changes_it() {
     let udp = udp.unwrap();
     let tcp_address = tcp.local_addr().unwrap();
     let udp_address = udp.local_addr().unwrap();
-    let gateway =
-        format!("gateway --store {tcp_address} --tls-cert gateway-1.pem --tls-key gateway-1.key");
+    let tls = "--tls-cert gateway-1.pem --tls-key gateway-1.key";
+    let gateway = format!("gateway --accept-any-token --store {tcp_address} {tls}");
     let devices = "listen-tcp listen-ws listen-tls listen-quic";
     let servers = "listen-store http-store listen-chat http-chat listen-gateway http-gateway";
     for (line, flags) in [

@@ -39,7 +39,7 @@ fn with_port_0_in_listen_the_chat_of_each_gateway_gets_a_free_port() {
     let data = tempfile::tempdir().unwrap();
     let store = start_single_store(data.path(), &["--shards", "2"]);
     let address = store.arg("--listen");
-    let mut args = vec!["gateway", "--with-chat", "--store", &address];
+    let mut args = vec!["gateway", "--with-chat", "--accept-any-token", "--store", &address];
     args.extend(GATEWAY_ADDRESS_FLAGS.iter().flat_map(|flag| [*flag, "127.0.0.1:0"]));
     let mut first = start_process(&args);
     let mut second = start_process(&args);

@@ -73,7 +73,6 @@ settings! {
         /// Address for health and metrics of the chat.
         #[flag]
         pub(super) http_chat: SocketAddr = ChatConfig::default().http,
-        /// This applies even if login tokens are not checked.
         #[shared(SharedSettings)]
         pub(super) insecure: bool,
         #[shared(SharedSettings)]
@@ -109,9 +108,7 @@ impl Config for DevConfig {
         }
         for (key, address) in [
             ("listen_tcp", self.listen_tcp),
-            ("listen_tls", self.listen_tls),
             ("listen_ws", self.listen_ws),
-            ("listen_quic", self.listen_quic),
             ("http_store", Some(self.http_store)),
             ("http_gateway", Some(self.http_gateway)),
             ("http_chat", Some(self.http_chat)),
@@ -129,6 +126,15 @@ impl Config for DevConfig {
 }
 
 impl DevConfig {
+    /// Whether no listener can be reached from another machine.
+    pub(super) fn is_on_loopback(&self) -> bool {
+        let grpc = [self.listen_store, self.listen_gateway, self.listen_chat];
+        let http = [self.http_store, self.http_gateway, self.http_chat];
+        let devices = [self.listen_tcp, self.listen_tls, self.listen_ws, self.listen_quic];
+        let optional = devices.into_iter().chain([self.servers.store.listen_resp]).flatten();
+        grpc.into_iter().chain(http).chain(optional).all(|address| address.ip().is_loopback())
+    }
+
     /// Ignores a certificate set through environment variables if it lacks the server roles.
     /// Operators set `SWITCHBOARD_CLUSTER_CERT` for their commands, and `dev` must also run in
     /// their shells.
@@ -235,9 +241,10 @@ impl Serialize for ServerSettings {
 
 #[cfg(test)]
 mod tests {
-    use switchboard_process::config::ConfigSources;
+    use switchboard_process::config::{ConfigSources, ValueKind, variable_name};
 
     use super::*;
+    use crate::command::settings::list_settings;
 
     fn keys<C: Config>() -> Vec<String> {
         let defaults = serde_json::to_value(C::default()).unwrap();
@@ -249,6 +256,21 @@ mod tests {
         let servers = [keys::<GatewayConfig>(), keys::<ChatConfig>(), keys::<StoreConfig>()];
         for key in servers.concat() {
             assert_ne!(keys::<DevConfig>().contains(&key), WIRING_KEYS.contains(&&*key), "{key}");
+        }
+    }
+
+    #[test]
+    fn any_one_listener_takes_dev_beyond_loopback() {
+        assert!(DevConfig::default().is_on_loopback());
+        let mut listeners = list_settings::<DevConfig>();
+        listeners.retain(|setting| matches!(setting.declaration.kind, ValueKind::Address));
+        assert!(listeners.iter().any(|setting| setting.key == "listen_resp"));
+        for listener in listeners {
+            let settings = [("insecure", "true"), ("resp_password_file", "file")];
+            let settings = settings.into_iter().chain([(&*listener.key, "192.0.2.1:1")]);
+            let variables = settings.map(|(key, value)| (variable_name(key), value.to_owned()));
+            let config: DevConfig = ConfigSources::new().environment(variables).load().unwrap();
+            assert!(!config.is_on_loopback(), "{}", listener.key);
         }
     }
 
