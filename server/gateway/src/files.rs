@@ -11,10 +11,8 @@
 //! The backup of a user consists of parts, and an index that names them. One write replaces the
 //! index, so a device that dies halfway leaves the previous backup whole.
 //!
-//! The alarm `attachments` says that the storage fails, or is not the one that other gateways use.
-//! A gateway whose storage has a [mark](deletion) of this cluster names that mark in a value, the
-//! *witness*, and renews it. A gateway that lacks the named mark has another storage. The witness
-//! of a storage that no gateway uses any more expires.
+//! All gateways must [share](sharing) the storage. The alarm `attachments` says that the storage
+//! fails, or that a request was refused because it is not shared.
 
 mod chunks;
 mod deletion;
@@ -24,11 +22,14 @@ mod name;
 mod packs;
 mod records;
 mod s3;
+mod sharing;
 #[cfg(test)]
 mod tests;
 
 use std::{
+    env,
     io::{self, ErrorKind},
+    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -54,15 +55,12 @@ use tokio::{
 };
 
 use self::{
-    chunks::ChunkStore,
-    deletion::{StorageOwner, witness_key},
-    held::HeldPacks,
-    name::FileName,
-    records::FileRecords,
+    chunks::ChunkStore, deletion::StorageOwner, held::HeldPacks, name::FileName,
+    records::FileRecords, sharing::SignIns,
 };
 use crate::{
-    config::AttachmentsConfig,
-    limits::{FILE_RECORDS_PER_CALL_MAX, STORAGE_CHECK_INTERVAL, STORAGE_WITNESS_LIFE},
+    config::GatewayConfig,
+    limits::{FILE_RECORDS_PER_CALL_MAX, STORAGE_CHECK_INTERVAL},
 };
 
 /// Requests about files in flight, over all connections. Each holds at most one chunk.
@@ -80,6 +78,9 @@ const UNLISTED_PART_LIFE: Duration = Duration::from_secs(86_400);
 pub(crate) struct FileService {
     records: FileRecords,
     chunks: ChunkStore,
+    /// False for a default folder that other gateways may lack. Its files can still be read.
+    takes_files: bool,
+    sign_ins: SignIns,
     held: HeldPacks,
     health: StorageHealth,
     /// True once the cluster is known to have the format for packs.
@@ -91,14 +92,22 @@ pub(crate) struct FileService {
 }
 
 impl FileService {
-    pub(crate) fn new(config: &AttachmentsConfig, client: Client) -> io::Result<Self> {
+    pub(crate) fn new(gateway: &GatewayConfig, client: Client) -> io::Result<Self> {
+        let config = &gateway.attachments;
+        let state_directory = env::var_os("STATE_DIRECTORY").map(PathBuf::from);
+        let is_configured = config.directory.is_some() || config.s3_url.is_some();
+        let is_local_service = state_directory.is_some()
+            && gateway.listen.ip().is_loopback()
+            && gateway.advertise.is_none();
         Ok(Self {
             records: FileRecords {
                 client,
                 quota_bytes: config.quota_bytes,
                 has_admitted: false.into(),
             },
-            chunks: ChunkStore::new(config)?,
+            chunks: ChunkStore::new(config, &state_directory.unwrap_or_default())?,
+            takes_files: is_configured || is_local_service,
+            sign_ins: SignIns::default(),
             held: HeldPacks::default(),
             health: StorageHealth::default(),
             writes_packs: false.into(),
@@ -140,6 +149,9 @@ impl FileService {
         if request.data.len() > SEALED_CHUNK_BYTES {
             return Err(FileRequestError::Invalid("the chunk is too large"));
         }
+        if matches!(operation, Operation::Create | Operation::Write) {
+            self.check_upload().await?;
+        }
         let own = FileName::new(user.clone(), &request.id, request.is_backup);
         let mut response = FileResponse::default();
         match (operation, request.is_backup) {
@@ -157,9 +169,7 @@ impl FileService {
             (Operation::Read, false) => {
                 let name = FileName::new(request.owner, &request.id, false)?;
                 self.records.size(&name).await?.ok_or(Outcome::NotFound)?;
-                // A missing chunk may lie in the storage of another gateway.
-                let chunk = self.chunks.read(&name, request.index).await;
-                response.data = chunk.inspect_err(|_| self.health.check_soon.notify_one())?;
+                response.data = self.read_chunk(&name, request.index).await?;
             }
             (Operation::Delete, false) => {
                 let name = own?;
@@ -169,6 +179,16 @@ impl FileService {
             }
         }
         Ok(response)
+    }
+
+    /// Reads from a file that exists. A missing chunk may lie in the storage of another gateway, and
+    /// a device must not take that for an expired file.
+    async fn read_chunk(&self, name: &FileName, index: u32) -> Result<Bytes, FileRequestError> {
+        let chunk = self.chunks.read(name, index).await;
+        if matches!(chunk, Err(FileRequestError::Refused(Outcome::NotFound))) {
+            self.check_sharing().await?;
+        }
+        chunk
     }
 
     /// Gateways of release 0.3 cannot read packs. An upgrade replaces them before it raises the format.
@@ -287,7 +307,7 @@ impl FileService {
         if !self.load_index(&name.owner).await?.0.ids().contains(&name.id) {
             return Err(Outcome::NotFound.into());
         }
-        self.chunks.read(name, 0).await
+        self.read_chunk(name, 0).await
     }
 
     /// Stores a part of a backup. Its record is admitted after the data is durable, so an index can
@@ -307,9 +327,13 @@ impl FileService {
     }
 
     fn note_failure(&self, error: &FileRequestError) {
-        let FileRequestError::Chunks(cause) = error else { return };
+        let text = match error {
+            FileRequestError::Chunks(cause) => self.describe_failure(cause),
+            FileRequestError::NoStorage => error.to_string(),
+            FileRequestError::NotShared { .. } => format!("{error}; this one uses {}", self.chunks),
+            _ => return,
+        };
         if error.is_lasting() {
-            let text = self.describe_failure(cause);
             *self.health.failure.lock() = Some((Instant::now(), text.clone()));
             self.records.client.alarms().set(alarm::ATTACHMENTS, Some(text));
         }
@@ -332,22 +356,17 @@ impl FileService {
     /// Raises or clears the alarm. Returns false if it is raised, or if the store has not answered.
     async fn check(&self) -> bool {
         let checked = match self.chunks.check().await {
-            Ok(()) => self.is_shared().await,
+            Ok(()) => self.mark_used_storage().await,
             Err(error) => Err(FileRequestError::Chunks(error)),
         };
         let text = match checked {
-            Ok(true) => {
+            Ok(()) => {
                 let failure = self.health.failure.lock().clone();
                 match failure {
                     Some((at, text)) if at.elapsed() < STORAGE_FAILURE_MEMORY => Some(text),
                     _ => None,
                 }
             }
-            Ok(false) => Some(format!(
-                "files that were sent through other gateways are not found, because those do not \
-                 use {}: give all gateways the same directory or bucket",
-                self.chunks
-            )),
             Err(FileRequestError::Chunks(error)) => Some(self.describe_failure(&error)),
             Err(_) => return false,
         };
@@ -356,28 +375,15 @@ impl FileService {
         is_healthy
     }
 
-    /// Returns false if the witness names another storage.
-    async fn is_shared(&self) -> Result<bool, FileRequestError> {
-        if !self.may_write_packs().await? {
-            return Ok(true);
+    /// Marks the storage as that of this cluster, once this gateway has put a file into it.
+    async fn mark_used_storage(&self) -> Result<(), FileRequestError> {
+        if self.records.has_admitted.load(Ordering::Relaxed)
+            && self.may_write_packs().await?
+            && self.find_owner().await? == StorageOwner::Unknown
+        {
+            self.mark_unless_restored().await?;
         }
-        let witness = self.records.client.get_value(witness_key()).await?;
-        let mut owner = self.find_owner().await?;
-        if owner == StorageOwner::Unknown && self.records.has_admitted.load(Ordering::Relaxed) {
-            owner = self.mark_unless_restored().await?;
-        }
-        let marks = self.list_marks().await?;
-        let mark = match &witness {
-            Some(witness) => marks.into_iter().find(|it| *it == witness.data),
-            None => marks.into_iter().next(),
-        };
-        let Some(mark) = mark else { return Ok(witness.is_none()) };
-        if owner == StorageOwner::ThisCluster {
-            let renewal = ValueWrite::put(witness_key(), mark).with_ttl(STORAGE_WITNESS_LIFE);
-            let renewal = renewal.expecting_version(witness.map_or(0, |it| it.version));
-            self.records.client.write_values(vec![renewal]).await?;
-        }
-        Ok(true)
+        Ok(())
     }
 }
 
@@ -392,14 +398,32 @@ pub(crate) enum FileRequestError {
     Store(#[from] switchboard_sdk::Error),
     #[error(transparent)]
     Chunks(io::Error),
+    #[error(
+        "the gateway takes no files, because it has no storage that other gateways share: set \
+         `attachments.directory` or `attachments.s3_url` on all gateways"
+    )]
+    NoStorage,
+    #[error(
+        "the gateway with the id {gateway_id} uses another storage for files: give all gateways \
+         the same directory or bucket"
+    )]
+    NotShared { gateway_id: u32 },
+    #[error("another gateway has not yet been seen in the storage of files: try again")]
+    SharingUnknown,
 }
 
 impl FileRequestError {
     /// True if the storage fails until an operator mends it.
     pub(crate) fn is_lasting(&self) -> bool {
         use ErrorKind::{NotADirectory, NotFound, PermissionDenied, ReadOnlyFilesystem};
-        let Self::Chunks(error) = self else { return false };
-        matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | NotADirectory | NotFound)
+        match self {
+            Self::Chunks(error) => matches!(
+                error.kind(),
+                PermissionDenied | ReadOnlyFilesystem | NotADirectory | NotFound
+            ),
+            Self::NoStorage | Self::NotShared { .. } => true,
+            Self::Invalid(_) | Self::Refused(_) | Self::Store(_) | Self::SharingUnknown => false,
+        }
     }
 }
 

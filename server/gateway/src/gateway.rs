@@ -69,8 +69,11 @@ impl Gateway {
         tokens: Arc<TokenChecker>,
         stop: &CancellationToken,
     ) -> io::Result<Arc<Self>> {
-        let files = Arc::new(FileService::new(&config.attachments, client.clone())?);
+        let files = Arc::new(FileService::new(&config, client.clone())?);
         let tasks = client.background_tasks().until(stop);
+        tasks.start("file_sharing", (files.clone(), lease.clone()), |(files, lease)| {
+            files.stay_signed_in(lease)
+        });
         let metrics = Arc::new(GatewayMetrics::new());
         let chat_stream_ended = Arc::default();
         let chat_streams = ChatStreams::start(

@@ -101,8 +101,6 @@ pub(crate) const PACK_CHUNKS: u32 = 16;
 pub(crate) const HELD_PACKS_PER_USER_MAX: usize = 8;
 /// How often a working storage of files is checked.
 pub(crate) const STORAGE_CHECK_INTERVAL: Duration = Duration::from_secs(300);
-/// How long the store remembers which storage the gateways use.
-pub(crate) const STORAGE_WITNESS_LIFE: Duration = STORAGE_CHECK_INTERVAL.saturating_mul(2);
 /// The least quota that a file uses, because its record takes memory at the store.
 pub(crate) const FILE_QUOTA_BYTES_MIN: u64 = 256 * 1024;
 /// Records of files in one request to the store.

@@ -13,6 +13,9 @@ settings! {
     pub struct AttachmentsConfig {
         /// The directory, if `s3_url` is unset. Default: `attachments` in the data directory of
         /// `dev`, in systemd's `STATE_DIRECTORY`, or else in the working directory.
+        ///
+        /// The default takes uploads only in `dev`, and in a service that has `listen` on loopback
+        /// and no `advertise`. Otherwise it is only read.
         pub directory: Option<PathBuf>,
         /// Uploads into the directory leave this much of its disk free.
         pub reserve_bytes: u64 = 1 << 30,

@@ -236,6 +236,13 @@ fn response_from_file_error(gateway: &Gateway, error: FileRequestError) -> Respo
             Response::Error(build_error(Code::Invalid, &error.to_string(), Duration::ZERO))
         }
         FileRequestError::Store(error) => response_from_store_error(gateway, &error),
+        FileRequestError::NoStorage | FileRequestError::NotShared { .. } => {
+            Response::Error(build_error(Code::Internal, &error.to_string(), Duration::ZERO))
+        }
+        FileRequestError::SharingUnknown => {
+            let retry_after = Duration::from_secs(1);
+            Response::Error(build_error(Code::Unavailable, &error.to_string(), retry_after))
+        }
         FileRequestError::Chunks(_) => {
             tracing::warn!(%error, "the storage of `attachments` has failed");
             let code = if error.is_lasting() { Code::Internal } else { Code::Unavailable };

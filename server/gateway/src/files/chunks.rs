@@ -1,7 +1,11 @@
 //! The storage of files: a directory or an S3 bucket. Each file has a folder with objects, which are
 //! named by the index of their first chunk.
 
-use std::{fmt, io, ops::Range, path::PathBuf};
+use std::{
+    fmt, io,
+    ops::Range,
+    path::{Path, PathBuf},
+};
 
 use bytes::Bytes;
 use tokio::task::spawn_blocking;
@@ -29,17 +33,17 @@ fn object_path(name: &FileName, index: u32) -> String {
 
 async fn on_disk<T: Send + 'static>(
     path: PathBuf,
-    work: impl FnOnce(&std::path::Path) -> io::Result<T> + Send + 'static,
+    work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     spawn_blocking(move || work(&path)).await?
 }
 
 impl ChunkStore {
-    pub(super) fn new(config: &AttachmentsConfig) -> io::Result<Self> {
+    /// `state` contains the default folder.
+    pub(super) fn new(config: &AttachmentsConfig, state: &Path) -> io::Result<Self> {
         if let Some(url) = &config.s3_url {
             return S3Bucket::new(url, config).map(Self::S3);
         }
-        let state = PathBuf::from(std::env::var_os("STATE_DIRECTORY").unwrap_or_default());
         let root = config.directory.clone().unwrap_or_else(|| state.join("attachments"));
         Ok(Self::Directory {
             root: PathBuf::from(".").join(root),

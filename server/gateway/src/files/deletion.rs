@@ -277,7 +277,6 @@ impl FileService {
         for mark in self.keep_foreign(self.list_marks().await?).await? {
             self.chunks.delete_folder(&format!("{MARKS_FOLDER}/{mark}")).await?;
         }
-        self.delete_value(witness_key()).await?;
         tracing::info!("the storage of `attachments` now belongs to this cluster");
         self.delete_value(claim_key()).await
     }
@@ -316,11 +315,6 @@ impl FileService {
 const MARKS_FOLDER: &str = "owner";
 /// A version has its generation from this bit on. It is 0 until the first restore.
 const GENERATION_SHIFT: u32 = 56;
-
-/// The value that names the mark of the storage that gateways use at present.
-pub(super) fn witness_key() -> ValueRef {
-    storage_key("witness")
-}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum StorageOwner {

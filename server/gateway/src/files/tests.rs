@@ -19,7 +19,7 @@ use switchboard_sdk::ClientOptions;
 use switchboard_store::{RestoreOptions, StoreServer};
 
 use super::{deletion::tombstone_key, *};
-use crate::gateway::tests::start_store;
+use crate::{config::AttachmentsConfig, gateway::tests::start_store};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const WEEK: Duration = Duration::from_secs(7 * 86_400);
@@ -31,8 +31,8 @@ struct TestCluster {
 
 fn start_service(root: &Path, client: Client) -> FileService {
     let directory = Some(root.join("files"));
-    let config = AttachmentsConfig { directory, reserve_bytes: 0, ..<_>::default() };
-    FileService::new(&config, client).unwrap()
+    let attachments = AttachmentsConfig { directory, reserve_bytes: 0, ..<_>::default() };
+    FileService::new(&GatewayConfig { attachments, ..<_>::default() }, client).unwrap()
 }
 
 impl TestCluster {

@@ -109,23 +109,13 @@ async fn an_upload_goes_on_at_another_gateway_and_without_room_in_memory() {
 }
 
 #[tokio::test]
-async fn a_gateway_with_another_storage_or_a_broken_one_has_an_alarm() {
+async fn a_gateway_with_a_broken_storage_has_an_alarm() {
     let root = tempfile::tempdir().unwrap();
-    let elsewhere = tempfile::tempdir().unwrap();
     let cluster = TestCluster::start(root.path(), "store").await;
     let client = &cluster.files.records.client;
-    let [same, other] = [&root, &elsewhere].map(|it| start_service(it.path(), client.clone()));
-    assert!(other.check().await, "no file exists yet");
-    cluster.upload(1).await;
-    assert!(cluster.files.check().await && same.check().await && !other.check().await);
-    assert!(client.alarms().list()[0].contains("give all gateways the same directory"));
-
-    // The operator has moved all gateways to the other directory.
-    cluster.files.delete_value(deletion::witness_key()).await.unwrap();
-    assert!(other.check().await && client.alarms().list().is_empty());
-
-    other.note_failure(&io::Error::from(ErrorKind::ReadOnlyFilesystem).into());
-    assert!(!other.check().await);
+    assert!(cluster.files.check().await && client.alarms().list().is_empty());
+    cluster.files.note_failure(&io::Error::from(ErrorKind::ReadOnlyFilesystem).into());
+    assert!(!cluster.files.check().await);
     assert!(client.alarms().list()[0].contains("files fails: read-only"), "{:?}", client.alarms());
     cluster.store.shutdown().await;
 }
