@@ -33,6 +33,7 @@ mod import;
 mod mapped_tail;
 mod mapped_writes;
 mod messaging;
+mod poison;
 mod snapshot_writer;
 mod values;
 
@@ -118,6 +119,8 @@ pub struct Shard {
     checkpoint_lock: Mutex<()>,
     /// If true, checkpoints and imports are refused.
     is_being_removed: AtomicBool,
+    /// True after a panic during a change. The state may then have a part of an entry.
+    is_poisoned: AtomicBool,
     imports: AtomicU64,
     checkpoint_meta: RwLock<Option<CheckpointMeta>>,
     checkpoint_file_bytes: AtomicU64,
@@ -166,7 +169,7 @@ impl Shard {
     /// See [`ApplyError`]. After an error, the state is unchanged.
     pub fn apply(&self, at: LogId, payload: &EntryPayload) -> Result<Vec<Reply>, ApplyError> {
         let _guard = self.apply_lock.lock();
-        let replies = self.state.load().apply(at, payload)?;
+        let replies = self.poison_on_panic(|| self.state.load().apply(at, payload))?;
         // Ticks and the steps of a hand-over get only a status.
         let commands = replies.iter().filter(|reply| !matches!(reply, Reply::Done(_))).count();
         if let EntryPayload::Commands(entry) = payload
@@ -410,6 +413,7 @@ impl Shard {
             imports: 0.into(),
             lost_bodies: Default::default(),
             is_being_removed: AtomicBool::new(false),
+            is_poisoned: AtomicBool::new(false),
             checkpoint_meta: RwLock::new(checkpoint_meta),
             checkpoint_file_bytes: file_bytes.map_err(directory)?.into(),
         };

@@ -12,7 +12,8 @@
 //! Invariants:
 //! - One thread at a time appends and applies an entry.
 //! - Every durable entry is committed, because no other process writes this log.
-//! - After a failed write or sync, the store accepts nothing until it is opened again.
+//! - After a failed write or sync, the store accepts nothing until it is opened again. After a panic in
+//!   a commit, it also serves no reads.
 
 mod async_store;
 mod async_values;
@@ -20,10 +21,12 @@ mod backend;
 mod batch;
 mod checkpointer;
 mod committer;
+mod compaction_mark;
 pub mod directory;
 mod embedded_directory;
 mod error;
 mod fences;
+mod file_watch;
 mod formats;
 #[cfg(feature = "serde")]
 mod json;
@@ -194,11 +197,11 @@ impl Store {
     /// Reads the shard for a call that cannot fail. `None` in a forked child.
     #[inline]
     fn read_shard<T>(&self, read: impl FnOnce(&Shard) -> T) -> Option<T> {
-        (!self.is_forked()).then(|| read(&self.shard))
+        self.committer.check_usable().is_ok().then(|| read(&self.shard))
     }
 
     fn check_writable(&self) -> Result<(), StoreError> {
-        self.committer.check_process()?;
+        self.committer.check_usable()?;
         if self.committer.mode == CommitMode::ReadOnly {
             return Err(StoreError::Refused { status: CommandStatus::Invalid });
         }
@@ -208,7 +211,7 @@ impl Store {
     /// Fails if the free disk space is less than the log's reserve. Methods that need disk space
     /// call this first.
     fn check_space(&self) -> Result<(), StoreError> {
-        self.committer.check_process()?;
+        self.committer.check_usable()?;
         Ok(self.committer.check_space()?)
     }
 
@@ -463,8 +466,11 @@ impl Store {
 
     /// Fails in a forked child. Each call on values makes this check before it takes a lock.
     #[inline]
-    fn check_process(&self) -> Result<(), ValueError> {
-        if self.is_forked() { Err(ValueError::Forked) } else { Ok(()) }
+    fn check_usable(&self) -> Result<(), ValueError> {
+        if self.is_forked() {
+            return Err(ValueError::Forked);
+        }
+        Ok(self.committer.check_usable()?)
     }
 
     /// False if the value has expired, or if the date has to be corrected first.
@@ -484,7 +490,7 @@ impl Store {
 
     /// Gives each write of a command the current memory limit. Returns the command and the limit.
     fn prepare_write(&self, mut command: Command) -> Result<(Command, u64), ValueError> {
-        self.check_process()?;
+        self.check_usable()?;
         if self.committer.mode == CommitMode::ReadOnly {
             return Err(ValueError::ReadOnly);
         }
@@ -496,7 +502,6 @@ impl Store {
     }
 
     fn commit_one(&self, command: Command) -> Result<Reply, StoreError> {
-        command.check().map_err(|status| StoreError::Refused { status })?;
         self.commit(vec![command])?.pop().ok_or(StoreError::Closed)
     }
 

@@ -64,6 +64,8 @@ impl Shard {
         self.log.reserve_for_checkpoint(0);
         let (snapshot, live_bytes) = {
             let _guard = self.lock_between_entries();
+            // The entry that held the lock may have poisoned the shard.
+            self.check_not_being_removed()?;
             (StateSnapshot::new(&self.state()), self.live_bytes())
         };
         let at = snapshot.header.applied.ok_or(CheckpointError::Empty)?;

@@ -116,6 +116,9 @@ impl Shard {
         pinned: &PinnedBodies,
         out: &mut dyn Write,
     ) -> Result<(), ExportError> {
+        if self.is_poisoned() {
+            return Err(std::io::Error::other("a write has panicked: open the store again").into());
+        }
         let mut sections = SectionWriter::new(out, FILE_KIND)?;
         write_header(&mut sections, &snapshot.header)?;
         for bucket in 0..USER_BUCKETS {

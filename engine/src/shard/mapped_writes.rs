@@ -112,11 +112,15 @@ impl Shard {
             if may_wait { Some(self.apply_lock.lock()) } else { self.apply_lock.try_lock() };
         let Some(mut guard) = guard else { return Err(command) };
         let Some(writer) = guard.as_mut() else { return Err(command) };
+        if self.is_poisoned() {
+            return Err(command);
+        }
         let Some((open, place)) = self.add_to_open_entry(writer, now_ms, &command) else {
             return Err(command);
         };
-        let (reply, may_grow) =
-            self.state.load().apply_next(open.at, place, open.stamp_ms, open.is_paced, command);
+        let (reply, may_grow) = self.poison_on_panic(|| {
+            self.state.load().apply_next(open.at, place, open.stamp_ms, open.is_paced, command)
+        });
         if !may_grow {
             self.close_entry(writer);
         }
@@ -194,6 +198,9 @@ impl Shard {
         payload: Bytes,
     ) -> Result<Vec<Reply>, E> {
         let mut guard = self.lock_between_entries();
+        if self.is_poisoned() {
+            return Err(AppendError::Closed.into());
+        }
         let tail = &mut guard.as_mut().ok_or(AppendError::Closed)?.tail;
         let at = self.next_log_id();
         let has_room = tail.has_room_for(&payload);
@@ -204,7 +211,8 @@ impl Shard {
             self.log.append_wait(Vec::new())?;
             tail.rewind();
         }
-        Ok(self.state.load().apply(at, &EntryPayload::Commands(payload))?)
+        let payload = EntryPayload::Commands(payload);
+        Ok(self.poison_on_panic(|| self.state.load().apply(at, &payload))?)
     }
 
     /// Continues in the tail that `create` returns, once the log has made all earlier writes durable.

@@ -143,7 +143,7 @@ impl AsyncStore {
     /// store.
     pub async fn close(self) -> Result<(), StoreError> {
         let Self { store, values } = self;
-        store.committer.check_process()?;
+        store.committer.check_usable()?;
         let backend = values.downgrade_backend();
         drop(values);
         store.committer.dropped_writes.wait(None).await;
@@ -210,7 +210,7 @@ impl EmbeddedBackend {
         call: impl FnOnce(Values<'_>, &[u8]) -> Result<T, ValueError> + Send + 'static,
     ) -> BackendFuture<'_, T> {
         Box::pin(async move {
-            self.store.check_process()?;
+            self.store.check_usable()?;
             self.store.committer.dropped_writes.wait(None).await;
             self.read_on_pool(name, 0, call).await
         })
@@ -218,12 +218,13 @@ impl EmbeddedBackend {
 }
 
 impl ValueBackend for EmbeddedBackend {
-    fn check_process(&self) -> Result<(), ValueError> {
-        self.store.check_process()
+    fn check_usable(&self) -> Result<(), ValueError> {
+        self.store.check_usable()
     }
 
     fn get_now(&self, key: &ValueKey) -> Option<Option<Value>> {
-        if self.store.is_forked() || self.store.committer.dropped_writes.may_change(key) {
+        let committer = &self.store.committer;
+        if committer.check_usable().is_err() || committer.dropped_writes.may_change(key) {
             return None;
         }
         let Some(info) = self.store.shard.find_value(key) else { return Some(None) };
@@ -236,7 +237,7 @@ impl ValueBackend for EmbeddedBackend {
 
     fn get(&self, key: ValueKey) -> BackendFuture<'_, Option<Value>> {
         Box::pin(async move {
-            self.store.check_process()?;
+            self.store.check_usable()?;
             self.store.committer.dropped_writes.wait(Some(&key)).await;
             match self.get_now(&key) {
                 Some(found) => Ok(found),
@@ -275,7 +276,7 @@ impl ValueBackend for EmbeddedBackend {
 
     fn count(&self, scope: ValueKey) -> BackendFuture<'_, u64> {
         Box::pin(async move {
-            self.store.check_process()?;
+            self.store.check_usable()?;
             self.store.committer.dropped_writes.wait(None).await;
             Ok(self.store.shard.count_values(&scope))
         })
@@ -287,7 +288,7 @@ impl ValueBackend for EmbeddedBackend {
 
     fn watch(&self, prefix: ValueKey) -> BackendFuture<'_, AsyncValueWatch> {
         Box::pin(async move {
-            self.store.check_process()?;
+            self.store.check_usable()?;
             self.store.committer.dropped_writes.wait(None).await;
             Ok(AsyncValueWatch::of_store(&self.store, prefix))
         })

@@ -95,7 +95,7 @@ impl AsyncValues {
             return self.commit_now(command);
         }
         Box::pin(async move {
-            self.backend.check_process()?;
+            self.backend.check_usable()?;
             for end in self.turns.list_reservations(&command) {
                 let _closed = end.recv().await;
             }
@@ -220,7 +220,7 @@ impl AsyncValues {
         expiry: UpdateExpiry,
         mut change: impl FnMut(Option<&Value>) -> Result<UpdateAction<V>, ValueError>,
     ) -> Result<UpdateAction<V>, ValueError> {
-        self.backend.check_process()?;
+        self.backend.check_usable()?;
         let name = self.scope().key(key)?;
         // An abandoned write must not take effect after a decision to keep the value.
         if let Some(fences) = &self.fences

@@ -13,8 +13,8 @@ pub type BackendFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, ValueError
 /// change.
 #[doc(hidden)]
 pub trait ValueBackend: Send + Sync {
-    /// Fails if this process must not use the store, or any lock that belongs to it.
-    fn check_process(&self) -> Result<(), ValueError> {
+    /// Fails if the store is closed, or if this process must not use it or any of its locks.
+    fn check_usable(&self) -> Result<(), ValueError> {
         Ok(())
     }
     /// Reads from memory. `None` if the read has to wait.

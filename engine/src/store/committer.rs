@@ -10,6 +10,7 @@
 mod dropped_writes;
 mod expiry;
 mod gatherer;
+mod queued_call;
 
 use std::{
     collections::VecDeque,
@@ -30,10 +31,10 @@ use parking_lot::Mutex;
 use self::dropped_writes::{CallResult, DroppedWrites};
 pub(super) use self::expiry::ExpiryBacklog;
 use self::gatherer::CallGatherer;
+use self::queued_call::{QueuedCall, is_refusal, take_entry};
 use super::{
     CommitMode, GROUP, StoreError,
     checkpointer::StoreCheckpointer,
-    error::has_left_log_unchanged,
     formats::find_raise_for_revocations,
     memory::{CONNECTION_BYTES, MemoryWatch, estimate_state_bytes},
     process::OwnerProcess,
@@ -42,7 +43,6 @@ use super::{
 };
 use crate::{
     Clock, Command, CommandStatus, EntryBuilder, EntryPayload, Reply, Shard, ValueOperation,
-    limits::ENTRY_HEAD_BYTES,
     log::{AppendError, Log, Record},
 };
 
@@ -77,38 +77,6 @@ pub(super) struct Committer {
     is_closed: AtomicBool,
     /// The last field, so that it is dropped after the log and the shard.
     pub(super) memory: MemoryWatch,
-}
-
-/// The commands of one call may be spread over several entries.
-struct QueuedCall {
-    commands: std::vec::IntoIter<Command>,
-    replies: Vec<Reply>,
-    /// True if the call is refused unless the disk has more space than the reserve.
-    needs_space: bool,
-    /// `None` for the call of the thread that commits.
-    caller: Option<oneshot::Sender<CallResult>>,
-}
-
-impl QueuedCall {
-    fn new(commands: Vec<Command>) -> Self {
-        let replies = Vec::with_capacity(commands.len());
-        Self { commands: commands.into_iter(), replies, needs_space: false, caller: None }
-    }
-
-    /// Sends the result to the caller, or puts it into `own` for the thread that commits.
-    fn finish(self, error: Option<StoreError>, own: &mut Option<CallResult>) {
-        let result = match error {
-            None => Ok(self.replies),
-            // The call is committed up to the refused entry, so it gets the replies of that prefix.
-            Some(error) if is_refusal(&error) && !self.replies.is_empty() => Ok(self.replies),
-            Some(error) => Err(error),
-        };
-        match self.caller {
-            // Sending fails if the caller has dropped its future.
-            Some(caller) => _ = caller.send(result),
-            None => *own = Some(result),
-        }
-    }
 }
 
 impl std::fmt::Debug for Committer {
@@ -150,19 +118,23 @@ impl Committer {
         }
     }
 
-    /// Fails in a forked child. Each call makes this check before it takes a lock.
+    /// Fails in a forked child, and after a panic in a commit. Each call makes this check before it takes
+    /// a lock.
     #[inline]
-    pub(super) fn check_process(&self) -> Result<(), StoreError> {
-        if self.owner.is_forked() { Err(StoreError::Closed) } else { Ok(()) }
+    pub(super) fn check_usable(&self) -> Result<(), StoreError> {
+        if self.owner.is_forked() || self.shard.is_poisoned() {
+            return Err(StoreError::Closed);
+        }
+        Ok(())
     }
 
-    /// Makes commands durable, applies them in order and returns one reply for each. Every command
-    /// must have passed [`Command::check`].
+    /// Makes commands durable, applies them in order and returns one reply for each. If one of them
+    /// fails [`Command::check`], all are refused.
     ///
     /// If the commands span several entries, it can happen that only a prefix is committed, for
     /// example if the disk becomes full. Only the replies for that prefix are then returned.
     pub(super) fn commit(&self, commands: Vec<Command>) -> CallResult {
-        self.check_process()?;
+        self.check_usable()?;
         if commands.is_empty() {
             return Ok(Vec::new());
         }
@@ -193,7 +165,7 @@ impl Committer {
 
     /// Commits a write of values.
     pub(super) fn write(&self, command: Command) -> Result<Reply, StoreError> {
-        self.check_process()?;
+        self.check_usable()?;
         let command = match self.try_write_mapped(command, true) {
             Ok(reply) => return Ok(reply),
             Err(command) => command,
@@ -213,7 +185,7 @@ impl Committer {
 
     /// Like [`Self::write`], but never blocks its thread while the store has a commit thread.
     pub(super) async fn write_async(&self, command: Command) -> Result<Reply, StoreError> {
-        self.check_process()?;
+        self.check_usable()?;
         let command = match self.try_write_mapped(command, false) {
             Ok(reply) => return Ok(reply),
             Err(command) => command,
@@ -314,8 +286,14 @@ impl Committer {
             gatherer.gather(count_waiting);
         }
         let queued = (0..self.queue.len()).map_while(|_| self.queue.pop());
-        let mut calls = queued.chain(own).collect::<VecDeque<_>>();
+        let mut calls = VecDeque::new();
         let mut own_result = None;
+        for call in queued.chain(own) {
+            match call.check() {
+                Ok(()) => calls.push_back(call),
+                Err(error) => call.finish(Some(error), &mut own_result),
+            }
+        }
         let checks_space = self.mode == CommitMode::Mapped || calls.iter().any(|it| it.needs_space);
         if checks_space && let Err(error) = self.check_space() {
             let refused: VecDeque<_>;
@@ -337,7 +315,8 @@ impl Committer {
                 self.shard.pace_expiry(entry.finish())
             };
             let began_at = gatherer.as_deref().map(CallGatherer::now).unwrap_or_default();
-            match self.commit_entry(build_entry) {
+            // After a panic, it is unknown whether the log has an entry that the state lacks.
+            match self.shard.poison_on_panic(|| self.commit_entry(build_entry)) {
                 Ok(replies) => {
                     if let Some(gatherer) = &mut gatherer {
                         gatherer.note_commit(began_at, counts.len(), self.queue.len());
@@ -380,6 +359,7 @@ impl Committer {
     /// Commits the entry that `build` makes for the current log time, after a correction of the date
     /// if one is due.
     fn commit_entry(&self, build: impl FnOnce(u64) -> Bytes) -> CallResult {
+        self.check_usable()?;
         if self.is_closed.load(Ordering::Relaxed) {
             return Err(StoreError::Closed);
         }
@@ -456,53 +436,10 @@ impl Committer {
 
     /// Waits until all earlier writes survive a power cut.
     pub(super) fn sync(&self) -> Result<(), StoreError> {
-        self.check_process()?;
+        self.check_usable()?;
         self.shard.close_open_entry();
         if self.mode == CommitMode::ReadOnly { Ok(()) } else { Ok(self.log.flush()?) }
     }
-}
-
-/// Takes the commands for one entry: at least one, because every command fits into an entry. `counts`
-/// gets the number of commands of each call.
-fn take_entry(
-    now_ms: u64,
-    calls: &mut VecDeque<QueuedCall>,
-    counts: &mut Vec<usize>,
-    log: &Log,
-) -> EntryBuilder {
-    let first = calls.front().and_then(|call| call.commands.as_slice().first());
-    let capacity = ENTRY_HEAD_BYTES + first.map_or(0, Command::encoded_len);
-    let mut builder = EntryBuilder::with_capacity(now_ms, capacity);
-    for call in calls {
-        let mut count = 0;
-        while let Some(command) = call.commands.as_slice().first()
-            && builder.push(command).is_ok()
-        {
-            if is_read_later(command) {
-                log.keep_recent_entries();
-            }
-            call.commands.next();
-            count += 1;
-        }
-        if count > 0 {
-            counts.push(count);
-        }
-        if call.commands.len() > 0 {
-            break;
-        }
-    }
-    builder
-}
-
-/// True for a message and for a large value, which are read from the log.
-fn is_read_later(command: &Command) -> bool {
-    command.message().is_some()
-        || command.value_writes().iter().any(|write| write.large_value().is_some())
-}
-
-/// True if the log has refused an entry and is unchanged, so that the store can go on.
-fn is_refusal(error: &StoreError) -> bool {
-    matches!(error, StoreError::Append(error) if has_left_log_unchanged(error))
 }
 
 /// The error for the further calls of a failed entry. An error that cannot be cloned becomes `Closed`.
@@ -511,5 +448,26 @@ fn copy_error(error: &StoreError) -> StoreError {
         StoreError::Append(error) => error.clone().into(),
         StoreError::Refused { status } => StoreError::Refused { status: *status },
         _ => StoreError::Closed,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Erase, Options, Store};
+
+    #[test]
+    fn a_call_with_an_invalid_command_is_refused_whole_and_later_calls_commit() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(&dir, Options::default()).unwrap();
+        let before = store.shard.applied();
+        let commands = || vec![Command::Tick, Command::Erase(Erase { user: Bytes::new() })];
+        let blocking = store.committer.commit(commands());
+        let queued = block_on(store.committer.submit(commands())).unwrap();
+        for result in [blocking, queued] {
+            assert!(matches!(result, Err(StoreError::Refused { status: CommandStatus::Invalid })));
+        }
+        assert_eq!(store.shard.applied(), before);
+        store.put("key", "value", None).unwrap();
     }
 }

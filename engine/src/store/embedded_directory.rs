@@ -105,9 +105,7 @@ impl EmbeddedDirectory {
     pub(super) fn close(&self) {
         self.shared.is_closing.store(true, Ordering::Relaxed);
         self.shared.committer.write().take();
-        self.listeners.gateways.close_all();
-        // The watches then notice the end.
-        self.listeners.mark_all_users();
+        self.listeners.close_all();
     }
 
     fn with_committer<T>(
@@ -122,7 +120,10 @@ impl EmbeddedDirectory {
         }
         // Recursive, because a commit on this thread can wake a task that makes the next call.
         let committer = self.shared.committer.read();
-        call(committer.as_deref().ok_or(DirectoryError::Closed)?)
+        match committer.as_deref() {
+            Some(committer) if !committer.shard.is_poisoned() => call(committer),
+            _ => Err(DirectoryError::Closed),
+        }
     }
 
     /// Commits or queues commands at once, and returns the reply to the last one.

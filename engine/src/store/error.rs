@@ -82,8 +82,8 @@ pub enum StoreError {
     /// A checkpoint has failed. The newest durable checkpoint remains valid.
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
-    /// An earlier failure has closed the store, or the caller is a forked child of the process that
-    /// has opened it. In a child, nothing has changed.
+    /// An earlier failure or a panic has closed the store, or the caller is a forked child of the process
+    /// that has opened it. In a child, nothing has changed.
     #[error("the store is closed because of an earlier failure or a fork: open it again")]
     Closed,
 }

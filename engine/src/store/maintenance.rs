@@ -33,7 +33,7 @@ pub struct StoreUsage {
 impl Store {
     /// Counts keys, users, messages, memory and disk space. It reads the sizes of the files.
     pub fn usage(&self) -> io::Result<StoreUsage> {
-        self.committer.check_process().map_err(io::Error::other)?;
+        self.committer.check_usable().map_err(io::Error::other)?;
         let mut disk_bytes = 0;
         for dir in list_store_folders(&self.dir) {
             for name in self.files.list(&dir)? {
@@ -88,8 +88,8 @@ impl Store {
         }
     }
 
-    /// Removes all deleted and expired data from the files, and gives its space back. An open store
-    /// does that by itself, so only a program that runs for less than ten minutes needs this call.
+    /// Removes all deleted and expired data from the files, and gives its space back. The store
+    /// does that by itself within 24 hours, or else at its next opening.
     ///
     /// # Errors
     /// [`AppendError::DiskFull`] if the disk has no room for the copies of the remaining data.
@@ -119,7 +119,7 @@ impl Store {
     /// No other call waits for `out`. The data of that moment keeps its memory and its disk space
     /// until the call returns.
     pub fn back_up(&self, mut out: impl Write) -> Result<(), ExportError> {
-        self.committer.check_process().map_err(io::Error::other)?;
+        self.committer.check_usable().map_err(io::Error::other)?;
         self.shard.export_beside_checkpoints(&mut out)
     }
 }

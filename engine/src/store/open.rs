@@ -60,6 +60,9 @@ impl Store {
     /// Opens the store in a directory, or creates a new store if there is none. Only one process
     /// can have a store open, and its forked children cannot use it.
     ///
+    /// If the store has changed since its last [compaction](Self::compact), and that was over 12 hours
+    /// ago, this call compacts it first.
+    ///
     /// # Errors
     /// See [`StoreOpenError`]. If a file is damaged, the error names the file and the offset.
     /// Damaged files are not repaired.
@@ -151,6 +154,9 @@ impl Store {
         }
         if !shard.is_initialized() {
             store.initialize(&*options.files, options.rules)?;
+            store.upkeep.mark_as_compacted();
+        } else if mode != CommitMode::ReadOnly {
+            store.upkeep.compact_if_overdue();
         }
         committer.checkpointer.catch_up();
         committer.note_memory_use();
@@ -183,7 +189,7 @@ impl Store {
     /// the last writes may then not survive a power cut. Also if another program has removed or
     /// shortened a file that cannot be written again.
     pub fn close(mut self) -> Result<(), StoreError> {
-        self.committer.check_process()?;
+        self.committer.check_usable()?;
         let repaired = self.stop_writing();
         self.sync()?;
         repaired?;

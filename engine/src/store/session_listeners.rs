@@ -45,6 +45,12 @@ struct LocalConnection {
 }
 
 impl SessionListeners {
+    /// Ends all connections, and wakes the watches of presence, which then notice that the store is closed.
+    pub(super) fn close_all(&self) {
+        self.gateways.close_all();
+        self.mark_all_users();
+    }
+
     /// From now on, each session of the state counts as connected.
     pub(super) fn assume_remote_connections(&self) {
         self.has_remote_connections.store(true, Ordering::Relaxed);

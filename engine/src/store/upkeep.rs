@@ -1,17 +1,7 @@
 //! What an embedded store does without being called. Once a second it frees expired data, checks
 //! its files, and defragments, compacts and trims if that is due.
-//!
-//! The check notices the files that another program takes from an open store:
-//!
-//! | lost file | remedy |
-//! |---|---|
-//! | a segment of the log | none: the log refuses all further writes |
-//! | a checkpoint or an id file | a new checkpoint |
-//! | a body file | a new checkpoint, if the file is still mapped or no longer needed |
-//! | the lock file, the disk id, a spare segment, the mapped tail | a new file |
 
 use std::{
-    io,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -23,9 +13,10 @@ use std::{
 use parking_lot::Mutex;
 
 use super::{
-    CommitMode, Options, StoreError,
-    checkpointer::RETRY_PAUSE,
+    Options, StoreError,
     committer::{Committer, ExpiryBacklog},
+    compaction_mark::CompactionMark,
+    file_watch::FileWatch,
     session_listeners::plan_release,
 };
 use crate::{
@@ -36,13 +27,9 @@ use crate::{
         FREQUENT_WRITE_INTERVAL, HOLE_BYTES_MIN, UPKEEP_INTERVAL, VALUE_MEMORY_BYTES_MAX,
         WATCH_EXPIRY_INTERVAL,
     },
-    log::{FileError, Log},
     os::monotonic_time,
-    shard::MappedTail,
-    storage::owner::MAPPED_TAIL_FILE,
 };
 
-#[derive(Debug)]
 pub(super) struct StoreUpkeep {
     shard: Arc<Shard>,
     committer: Arc<Committer>,
@@ -50,6 +37,9 @@ pub(super) struct StoreUpkeep {
     pub(super) memory_limit: ValueMemoryLimit,
     /// Held during a round and during a compaction.
     schedule: Mutex<CompactionSchedule>,
+    files: Arc<dyn Files>,
+    dir: PathBuf,
+    clock: Arc<dyn Clock>,
 }
 
 impl StoreUpkeep {
@@ -64,12 +54,24 @@ impl StoreUpkeep {
         let memory_limit = ValueMemoryLimit::new(machine, shard.value_stats().memory_bytes);
         let file_watch =
             FileWatch::new(committer.log.clone(), shard.clone(), committer.mode, dir, options);
-        Self { shard, committer, file_watch, memory_limit, schedule: Mutex::new(schedule) }
+        Self {
+            shard,
+            committer,
+            file_watch,
+            memory_limit,
+            schedule: Mutex::new(schedule),
+            files: options.files.clone(),
+            dir: dir.to_owned(),
+            clock: options.clock.clone(),
+        }
     }
 
     pub(super) fn run_round(&self, is_stopping: impl Fn() -> bool) {
         let mut schedule = self.schedule.lock();
         let committer = &self.committer;
+        if self.shard.is_poisoned() {
+            return committer.listeners.close_all();
+        }
         committer.log.budget().refresh_load();
         self.check_surroundings();
         self.release_abandoned_sessions();
@@ -129,6 +131,41 @@ impl StoreUpkeep {
                 self.free_expired(&is_stopping);
             }
         }
+    }
+
+    /// Compacts on the calling thread if deleted data may have waited for too long. The program may end
+    /// before any round finds a compaction due. A failure does not keep the store from opening.
+    pub(super) fn compact_if_overdue(&self) {
+        let now = self.mark_now();
+        let is_overdue = match CompactionMark::read(&*self.files, &self.dir) {
+            Some(last) => {
+                let has_changed = last.index != now.index || self.committer.has_expired_data();
+                has_changed && last.is_old(now.unix_ms)
+            }
+            None => true,
+        };
+        if !is_overdue {
+            return;
+        }
+        let _hurry = self.committer.log.budget().hurry();
+        if let Err(error) = self.compact() {
+            self.committer.checkpointer.note_result(Some(error));
+        }
+    }
+
+    /// Notes that the files of a new store have no deleted data.
+    pub(super) fn mark_as_compacted(&self) {
+        self.write_mark(self.mark_now());
+    }
+
+    fn mark_now(&self) -> CompactionMark {
+        let index = self.shard.applied().map_or(0, |applied| applied.index);
+        CompactionMark { unix_ms: self.clock.unix_ms(), index }
+    }
+
+    /// Ignores a failure, which only costs a compaction at the next opening.
+    fn write_mark(&self, mark: CompactionMark) {
+        let _ = mark.write(&*self.files, &self.dir);
     }
 
     /// Returns whether the compaction is complete.
@@ -202,11 +239,17 @@ impl StoreUpkeep {
 
     fn compact_once(&self) -> Result<bool, CheckpointError> {
         let Committer { log, checkpointer, .. } = &*self.committer;
+        let began = self.mark_now();
         // With mapped durability, the log's queue may still have data that is deleted by now.
         let is_renewing = self.committer.sync().is_ok() && log.begin_renewal();
         let compacted = self.shard.compact();
         checkpointer.update_reserve();
-        Ok(compacted? && is_renewing && self.shard.wipe_mapped_tail() && log.finish_renewal())
+        let is_complete =
+            compacted? && is_renewing && self.shard.wipe_mapped_tail() && log.finish_renewal();
+        if is_complete {
+            self.write_mark(began);
+        }
+        Ok(is_complete)
     }
 }
 
@@ -218,91 +261,6 @@ fn is_check_due(checked_at: &mut Duration) -> bool {
         *checked_at = now;
     }
     is_due
-}
-
-pub(super) struct FileWatch {
-    log: Log,
-    shard: Arc<Shard>,
-    mode: CommitMode,
-    files: Arc<dyn Files>,
-    dir: PathBuf,
-    clock: Arc<dyn Clock>,
-    /// Held during a repair.
-    repair_lock: Mutex<()>,
-    /// The error of the last automatic repair, and the monotonic time of the next attempt.
-    failure: Mutex<Option<(Arc<CheckpointError>, Duration)>>,
-}
-
-impl std::fmt::Debug for FileWatch {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("FileWatch")
-    }
-}
-
-impl FileWatch {
-    pub(super) fn new(
-        log: Log,
-        shard: Arc<Shard>,
-        mode: CommitMode,
-        dir: &Path,
-        options: &Options,
-    ) -> Self {
-        Self {
-            log,
-            shard,
-            mode,
-            files: options.files.clone(),
-            dir: dir.to_owned(),
-            clock: options.clock.clone(),
-            repair_lock: Mutex::new(()),
-            failure: Mutex::new(None),
-        }
-    }
-
-    /// Like [`Self::repair`], but remembers a failure, and pauses after it.
-    pub(super) fn run_round(&self) {
-        let now = self.clock.monotonic();
-        if self.failure.lock().as_ref().is_some_and(|(_, retry_at)| now < *retry_at) {
-            self.log.check_files();
-        } else if let Err(error) = self.repair() {
-            let retry_at = self.clock.monotonic().saturating_add(RETRY_PAUSE);
-            *self.failure.lock() = Some((Arc::new(error), retry_at));
-        }
-    }
-
-    pub(super) fn last_error(&self) -> Option<Arc<CheckpointError>> {
-        self.failure.lock().as_ref().map(|(error, _)| Arc::clone(error))
-    }
-
-    /// Writes lost files again. A lost segment is no error here, because each write reports it.
-    pub(super) fn repair(&self) -> Result<(), CheckpointError> {
-        if self.mode == CommitMode::ReadOnly {
-            return Ok(());
-        }
-        let _guard = self.repair_lock.lock();
-        self.log.check_files();
-        if self.log.has_failed() {
-            return Ok(());
-        }
-        self.log.replace_lost_files().map_err(to_checkpoint_error)?;
-        self.shard.rewrite_lost_files()?;
-        if self.lacks_mapped_tail() {
-            let create =
-                || MappedTail::create(&*self.files, &self.dir).map_err(to_checkpoint_error);
-            self.shard.replace_mapped_tail(create)?;
-        }
-        *self.failure.lock() = None;
-        Ok(())
-    }
-
-    fn lacks_mapped_tail(&self) -> bool {
-        let lacks_tail = |names: Vec<String>| !names.iter().any(|name| name == MAPPED_TAIL_FILE);
-        self.mode == CommitMode::Mapped && self.files.list(&self.dir).is_ok_and(lacks_tail)
-    }
-}
-
-fn to_checkpoint_error(fault: FileError) -> CheckpointError {
-    io::Error::new(fault.error.kind(), fault).into()
 }
 
 /// How much memory the values of an embedded store may take.

@@ -61,7 +61,7 @@ impl Store {
         cursor: &mut UserCursor,
         max: usize,
     ) -> Result<Vec<Bytes>, StoreError> {
-        self.committer.check_process()?;
+        self.committer.check_usable()?;
         let next = || self.find_next_with_values(cursor).or_else(|| self.find_next_in_map(cursor));
         Ok(std::iter::from_fn(next).take(max.max(1)).collect())
     }

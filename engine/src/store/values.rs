@@ -163,7 +163,7 @@ impl<'a> Values<'a> {
         expiry: UpdateExpiry,
         mut change: impl FnMut(Option<&Value>) -> Result<UpdateAction<V>, ValueError>,
     ) -> Result<UpdateAction<V>, ValueError> {
-        self.store.check_process()?;
+        self.store.check_usable()?;
         let name = self.scope.key(key)?;
         let mut turn = self.store.update_turns.take_blocking(&name);
         let mut conflicts = 0_u32;
@@ -254,14 +254,14 @@ impl<'a> Values<'a> {
 
     /// The number of values. An expired value counts until its memory is freed, for a second or two.
     pub fn count(self) -> Result<u64, ValueError> {
-        self.store.check_process()?;
+        self.store.check_usable()?;
         Ok(self.store.shard.count_values(&self.scope.key(&[])?))
     }
 
     /// The namespaces in which the selected user has values, in byte order. Without a user, those that
     /// have values of no user. The selected namespace does not matter.
     pub fn namespaces(self) -> Result<Vec<Vec<u8>>, ValueError> {
-        self.store.check_process()?;
+        self.store.check_usable()?;
         let now_ms = self.store.committer.time.read().log_time_ms;
         let scope = self.scope.key(&[])?;
         let mut namespaces: Vec<_> =
@@ -303,12 +303,12 @@ impl<'a> Values<'a> {
 
     /// Follows all later changes of the values whose keys have `prefix`.
     pub fn watch(self, prefix: impl AsRef<[u8]>) -> Result<ValueWatch, ValueError> {
-        self.store.check_process()?;
+        self.store.check_usable()?;
         Ok(ValueWatch::start(self.store, self.scope.key(prefix.as_ref())?))
     }
 
     fn read(self, key: &[u8]) -> Result<Option<Value>, ValueError> {
-        self.store.check_process()?;
+        self.store.check_usable()?;
         let found = self.store.shard.find_value(&self.scope.key(key)?);
         let Some(info) = found else { return Ok(None) };
         self.load_if_live(info)
@@ -347,7 +347,7 @@ impl<'a> Values<'a> {
     /// Waits for the updates that have reserved a key of `command`, and then commits it.
     fn commit(self, command: Command) -> Result<ValueReply, ValueError> {
         if self.store.update_turns.has_reservations() {
-            self.store.check_process()?;
+            self.store.check_usable()?;
             for end in self.store.update_turns.list_reservations(&command) {
                 let _closed = end.recv_blocking();
             }
@@ -398,9 +398,9 @@ impl<'a> ValueIter<'a> {
 
     /// The next record, which may have expired.
     fn next_info(&mut self, to: ScanDirection) -> Result<Option<ValueInfo>, ValueError> {
-        if self.values.store.is_forked() {
+        if let Err(error) = self.values.store.check_usable() {
             let rest = mem::replace(&mut self.rest, Ok(None))?;
-            return if rest.is_some() { Err(ValueError::Forked) } else { Ok(None) };
+            return if rest.is_some() { Err(error) } else { Ok(None) };
         }
         let batch_version = self.values.store.shard.value_batch_version();
         // Pages grow, so that the first value is quick to get.

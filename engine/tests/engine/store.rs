@@ -14,6 +14,7 @@ mod mapped;
 mod meeting_calls;
 mod model;
 mod opening;
+mod panics;
 mod released;
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 mod resident_memory;

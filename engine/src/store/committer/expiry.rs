@@ -127,7 +127,7 @@ impl Committer {
     ///
     /// Reads call it, so a shortage of space or descriptors is no error. Returns the log time of the call.
     pub(in crate::store) fn tick_if_due(&self, backlog: ExpiryBacklog) -> Result<u64, StoreError> {
-        self.check_process()?;
+        self.check_usable()?;
         match self.try_tick_if_due(backlog) {
             Err(error) if error.is_shortage() => Ok(self.time.read().log_time_ms),
             result => result,

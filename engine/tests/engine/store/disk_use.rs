@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use switchboard_engine::{
     DeviceId, Durability, Enqueue, ManualClock, Options, Store, StoreError, ValueError,
-    fs::sim::SimFiles,
+    fs::{Files as _, sim::SimFiles},
     limits::{COMPACTION_AFTER_OPEN, COMPACTION_DELAY_ROUNDS, COMPACTION_INTERVAL},
     log::WriterMode,
 };
@@ -152,6 +152,57 @@ fn deleted_data_leaves_all_files_in_time() {
         assert!(!is_on_disk(&files, "secret"));
     }
     assert_eq!(fetch_bodies(&store, &bob).len(), 2);
+}
+
+#[test]
+fn deleted_and_expired_data_leaves_the_files_of_a_program_with_only_short_runs() {
+    let (store, files, clock) = start();
+    let open = || Store::open("/store", stepped_options(&files, &clock)).unwrap();
+    store.values().of_user("ann").put("note", "secret", None).unwrap();
+    store.put("cart", "fleeting", 30 * HOUR).unwrap();
+    store.erase("ann").unwrap();
+    drop(store);
+    for hour in 1..=54 {
+        clock.advance(HOUR);
+        assert_eq!(open().get("cart").unwrap().is_some(), hour < 30);
+        assert_eq!(is_on_disk(&files, "secret"), hour < 12, "after {hour} hours");
+    }
+    assert!(!is_on_disk(&files, "fleeting"));
+}
+
+#[test]
+fn an_opening_compacts_only_a_store_that_has_changed() {
+    let (store, files, clock) = start();
+    store.put("key", "value", None).unwrap();
+    store.compact().unwrap();
+    drop(store);
+    let list_marks = || {
+        let mut paths = files.paths();
+        paths.retain(|path| path.extension().is_some_and(|it| it == "compacted"));
+        paths
+    };
+    let before = list_marks();
+    assert_eq!(before.len(), 1);
+    clock.advance(10 * COMPACTION_INTERVAL);
+    drop(Store::open("/store", stepped_options(&files, &clock)).unwrap());
+    assert_eq!(list_marks(), before);
+}
+
+#[test]
+fn a_store_without_a_mark_is_compacted_at_its_first_writable_opening() {
+    let (store, files, clock) = start();
+    store.put("key", "secret", None).unwrap();
+    store.delete("key").unwrap();
+    drop(store);
+    for path in files.paths() {
+        if path.extension().is_some_and(|it| it == "compacted") {
+            files.remove(&path).unwrap();
+        }
+    }
+    drop(Store::open_read_only("/store", stepped_options(&files, &clock)).unwrap());
+    assert!(is_on_disk(&files, "secret"));
+    drop(Store::open("/store", stepped_options(&files, &clock)).unwrap());
+    assert!(!is_on_disk(&files, "secret"));
 }
 
 #[test]

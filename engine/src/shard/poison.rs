@@ -1,0 +1,37 @@
+//! Keeps a half applied entry from being read or saved.
+//!
+//! A panic can interrupt `apply` at any point. The log has the whole entry, so opening the shard again
+//! repairs the state. That works only while no checkpoint has saved the interrupted state.
+
+use std::{mem, sync::atomic::Ordering};
+
+use super::Shard;
+
+/// Dropped only by a panic. It cannot ask `thread::panicking`, which is also true for a change that a
+/// destructor makes during an unrelated panic.
+struct PoisonGuard<'a>(&'a Shard);
+
+impl Drop for PoisonGuard<'_> {
+    fn drop(&mut self) {
+        self.0.is_poisoned.store(true, Ordering::Release);
+        self.0.cancel_checkpoints();
+    }
+}
+
+impl Shard {
+    /// Runs `change`, and poisons the shard if it panics. A change of the state must hold `apply_lock`
+    /// around this call, so that no snapshot begins between the panic and the poisoning.
+    #[inline]
+    pub(crate) fn poison_on_panic<T>(&self, change: impl FnOnce() -> T) -> T {
+        let guard = PoisonGuard(self);
+        let result = change();
+        mem::forget(guard);
+        result
+    }
+
+    /// True if the state must not be served or saved, until the shard is opened again.
+    #[inline]
+    pub(crate) fn is_poisoned(&self) -> bool {
+        self.is_poisoned.load(Ordering::Acquire)
+    }
+}
