@@ -61,9 +61,9 @@ compatibility:
     scripts/released-api
     scripts/compatibility
 
-# Keep a backup of a release for the tests: just released-backup BINARY FORMAT.
-released-backup binary format:
-    scripts/released-backup {{binary}} {{format}}
+# Keep directories and a backup of a release for the tests: just released-data VERSION BINARY.
+released-data version binary:
+    scripts/released-data {{version}} {{binary}}
 
 # Pack the libraries into target/package, and build each from its archive.
 crates:
@@ -146,10 +146,6 @@ faults *args:
 report *args:
     cargo build --release -p switchboard -p switchboard-benches --features switchboard-benches/peers
     "${CARGO_TARGET_DIR:-target}/release/switchboard-benches" report {{args}}
-
-# Mixed traffic for some minutes, and whether anything grows: just soak [--minutes 10] [--plot FILE].
-soak *args:
-    cargo run --profile dist -p switchboard-benches --features peers -- soak {{args}}
 
 # Single operations beside their peers: just bench [--bench map].
 bench *args:

@@ -24,5 +24,4 @@ pub mod report;
 pub mod rows;
 pub mod run;
 mod slow_disk;
-pub mod soak;
 pub mod workload;

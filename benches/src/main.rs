@@ -1,4 +1,4 @@
-//! `switchboard-benches`: reports, soak tests, fault campaigns and plots.
+//! `switchboard-benches`: reports, fault campaigns and plots.
 
 #![forbid(unsafe_code)]
 
@@ -7,7 +7,7 @@ use std::{path::PathBuf, process::ExitCode};
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 use switchboard_benches::run::BenchRun;
-use switchboard_benches::{deployment, report, rows, soak};
+use switchboard_benches::{deployment, report, rows};
 use switchboard_campaign as faults;
 
 /// The same allocator as in the Switchboard binary, so that memory measurements are comparable.
@@ -27,9 +27,6 @@ enum BenchesCommand {
     Report(ReportArgs),
     /// Fill the tables of a Markdown page from the JSON of a report
     FillPage(FillPageArgs),
-    /// Run mixed traffic on a store of constant size and check whether memory, files or latency
-    /// grow
-    Soak(SoakArgs),
     /// Inject faults into whole systems under traffic, check every guarantee, and write a report
     Faults(faults::CampaignArgs),
     /// Write one HTML report from the JSON of one or more fault campaigns
@@ -73,26 +70,6 @@ struct FillPageArgs {
     page: PathBuf,
 }
 
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Example: switchboard-benches soak --minutes 10 --plot soak.svg")]
-struct SoakArgs {
-    /// Length of the test; a verdict needs at least nine minutes
-    #[arg(long, default_value_t = 10)]
-    minutes: u64,
-    /// Also write samples and verdict to this file, as JSON
-    #[arg(long)]
-    json: Option<PathBuf>,
-    /// Also plot the samples to this SVG file
-    #[arg(long)]
-    plot: Option<PathBuf>,
-    /// Run for twenty seconds without a verdict, to check that everything works
-    #[arg(long)]
-    quick: bool,
-    /// Directory for data
-    #[arg(long, default_value_os_t = std::env::temp_dir())]
-    dir: PathBuf,
-}
-
 fn main() -> ExitCode {
     match run(BenchesCli::parse().command) {
         Ok(()) => ExitCode::SUCCESS,
@@ -104,7 +81,7 @@ fn main() -> ExitCode {
 }
 
 fn run(command: BenchesCommand) -> Result<()> {
-    let is_measuring = matches!(command, BenchesCommand::Report(_) | BenchesCommand::Soak(_));
+    let is_measuring = matches!(command, BenchesCommand::Report(_));
     if is_measuring && cfg!(debug_assertions) {
         eprintln!("warning: switchboard-benches is unoptimized: build it with --release");
     }
@@ -114,10 +91,6 @@ fn run(command: BenchesCommand) -> Result<()> {
             report::run_report(&run, &only, &files)
         }
         BenchesCommand::FillPage(FillPageArgs { json, page }) => report::fill_page(&json, &page),
-        BenchesCommand::Soak(SoakArgs { minutes, json, plot, quick, dir }) => {
-            let run = BenchRun::new(dir, quick)?;
-            soak::run_soak(&run, minutes, json.as_deref(), plot.as_deref())
-        }
         BenchesCommand::Faults(args) => faults::run_campaign(&args, deployment::binary),
         BenchesCommand::PlotFaults(args) => faults::plot_campaigns(&args),
         BenchesCommand::FaultSeed { plan } => faults::run_seed_process(&plan),

@@ -1,7 +1,6 @@
 //! Reads what the operating system reports about processes and files, and computes percentiles and
 //! throughput.
 
-use std::io::ErrorKind;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -55,26 +54,6 @@ pub fn anonymous_bytes(pid: u32) -> Result<u64> {
 /// Anonymous memory of this process.
 pub fn own_anonymous_bytes() -> Result<u64> {
     anonymous_bytes(std::process::id())
-}
-
-/// Resident memory of this process, mapped files included.
-pub fn own_resident_bytes() -> Result<u64> {
-    Ok(process_usage(std::process::id())?.rss_bytes)
-}
-
-/// The total size of all files in a directory and its subdirectories. Files may be created and
-/// removed during the scan.
-pub fn total_file_bytes(dir: &Path) -> Result<u64> {
-    let mut bytes = 0;
-    for entry in std::fs::read_dir(dir)? {
-        let entry = entry?;
-        let metadata = match entry.metadata() {
-            Err(error) if error.kind() == ErrorKind::NotFound => continue,
-            metadata => metadata?,
-        };
-        bytes += if metadata.is_dir() { total_file_bytes(&entry.path())? } else { metadata.len() };
-    }
-    Ok(bytes)
 }
 
 /// Bytes that a process has caused to be written to disks.

@@ -1,5 +1,6 @@
 //! Systems that Switchboard is compared with, configured for the same work and the same guarantees.
 
+pub(crate) mod bare_writer;
 pub mod embedded_queues;
 #[cfg(feature = "peers")]
 pub(crate) mod embedded_values;

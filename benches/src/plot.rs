@@ -4,8 +4,6 @@ use switchboard_plot::svg::{PEER_COLOR, SWITCHBOARD_COLOR, Svg, TARGET_COLOR, Te
 
 use crate::entry::{ReportEntry, format_number};
 
-pub use switchboard_plot::{HorizontalLine, Panel, plot_panels};
-
 const WIDTH: f64 = 860.0;
 const MARGIN: f64 = 20.0;
 const BAR_HEIGHT: f64 = 14.0;

@@ -1,26 +1,20 @@
 //! The rows of the report, one file each. Each file's module comment says what is measured, and how
 //! peers are configured.
 
-mod backlog;
 mod claim_three;
 mod cluster_messages;
 mod connections;
 mod dead_gateway;
 mod drain;
-mod embedded_background;
-mod encrypted_messages;
 mod end_to_end;
 mod enqueue_one;
 mod enqueue_three;
 mod failover;
 mod locate;
-mod log;
 mod logins;
 mod mailbox_memory;
-mod misbehaving_clients;
 mod pipe;
 mod rebalance;
-mod recovery;
 mod revocations;
 mod session_map;
 mod values_embedded;
@@ -52,19 +46,15 @@ pub struct ReportRow {
 /// All rows, in the order of the report.
 pub const ROWS: &[ReportRow] = &[
     ReportRow { id: "C1", name: "session-map", measure: session_map::measure },
-    ReportRow { id: "C2", name: "append-log", measure: log::measure },
-    ReportRow { id: "C3", name: "recovery", measure: recovery::measure },
     ReportRow { id: "C4", name: "mailbox-memory", measure: mailbox_memory::measure },
     ReportRow { id: "C5", name: "look-ups", measure: locate::measure },
     ReportRow { id: "C6", name: "enqueue-one-node", measure: enqueue_one::measure },
     ReportRow { id: "C7", name: "enqueue-three-nodes", measure: enqueue_three::measure },
     ReportRow { id: "C8", name: "claims", measure: claim_three::measure },
     ReportRow { id: "C9", name: "drain", measure: drain::measure },
-    ReportRow { id: "C9acks", name: "backlog", measure: backlog::measure },
     ReportRow { id: "C10", name: "written-bytes", measure: write_amplification::measure },
     ReportRow { id: "C11", name: "messages", measure: end_to_end::measure },
     ReportRow { id: "C11three", name: "messages-three-nodes", measure: cluster_messages::measure },
-    ReportRow { id: "C11tls", name: "messages-tls", measure: encrypted_messages::measure },
     ReportRow { id: "C11pipe", name: "pipe", measure: pipe::measure },
     ReportRow { id: "C12", name: "connections", measure: connections::measure },
     ReportRow { id: "C13", name: "logins", measure: logins::measure },
@@ -73,7 +63,6 @@ pub const ROWS: &[ReportRow] = &[
     ReportRow { id: "C15", name: "dead-gateway", measure: dead_gateway::measure },
     ReportRow { id: "C16", name: "shard-move", measure: rebalance::measure },
     ReportRow { id: "C19", name: "embedded", measure: values_embedded::measure },
-    ReportRow { id: "C19bg", name: "embedded-background", measure: embedded_background::measure },
     ReportRow { id: "C20", name: "redis-benchmark", measure: values_redis::measure },
     ReportRow { id: "C21", name: "grpc-values", measure: values_three::measure },
     ReportRow { id: "C22", name: "embedded-size", measure: values_size::measure },
@@ -93,14 +82,9 @@ pub fn find_row(name: &str) -> Result<&'static ReportRow> {
 pub fn run_probe(name: &str, arguments: &str) -> Result<()> {
     match name {
         "session-map" => print_figures(arguments, session_map::measure_map),
-        "checkpoint-write" => print_figures(arguments, recovery::write_checkpoint),
-        "checkpoint-load" => print_figures(arguments, recovery::load_checkpoint),
-        "store-prepare" => print_figures(arguments, recovery::prepare_store),
-        "store-start" => print_figures(arguments, recovery::start_store),
         "sessions-fill" => print_figures(arguments, values_size::fill),
         "sessions-open" => print_figures(arguments, values_size::open),
         "values-embedded" => print_figures(arguments, values_embedded::run_probe),
-        "embedded-background" => print_figures(arguments, embedded_background::run_probe),
         "mailbox-memory" => print_figures(arguments, mailbox_memory::measure_shard),
         "mailbox-rounds" => print_figures(arguments, mailbox_memory::measure_rounds),
         "key-memory" => print_figures(arguments, mailbox_memory::measure_keys),

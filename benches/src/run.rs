@@ -6,7 +6,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
 
-/// One run of the report or of the soak test.
+/// One run of the report.
 #[derive(Debug)]
 pub struct BenchRun {
     is_quick: bool,

@@ -5,7 +5,7 @@ pub mod messenger_users;
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use bytes::Bytes;
 use switchboard_engine::fs::{Files, RealFiles};
 use switchboard_engine::log::{Log, LogOptions, Record};
@@ -199,23 +199,6 @@ fn is_done(reply: &Reply) -> bool {
         Reply::Acked(reply) => reply.status == Ok,
         _ => true,
     }
-}
-
-/// Opens the shard of a dropped [`ShardDriver`].
-pub fn reopen_shard(dir: &Path) -> Result<Shard> {
-    open_shard(open_shard_log(dir)?, dir)
-}
-
-/// Opens only the log of a dropped [`ShardDriver`].
-pub fn open_shard_log(dir: &Path) -> Result<Log> {
-    Ok(Log::open(Arc::new(RealFiles), dir, LogOptions::default())?)
-}
-
-/// Opens the shard of a dropped [`ShardDriver`], whose log is already open.
-pub fn open_shard(log: Log, dir: &Path) -> Result<Shard> {
-    let options = ShardOptions { purge_after_checkpoint: true };
-    let shard = Shard::open(log, Arc::new(RealFiles), dir, GROUP, options);
-    shard.context("cannot open the prepared shard")
 }
 
 #[cfg(test)]

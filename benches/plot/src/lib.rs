@@ -7,7 +7,7 @@ mod lines;
 pub mod svg;
 mod timeline;
 
-pub use lines::{HorizontalLine, Panel, plot_panels};
+pub use lines::{Panel, plot_panels};
 pub use timeline::{TimelineBar, TimelineRow, plot_timeline};
 
 /// Formats a number below 1,000 with four significant digits. Larger numbers are rounded to

@@ -1,6 +1,6 @@
 //! Plots values over time, in vertically stacked panels.
 
-use super::svg::{PEER_COLOR, SWITCHBOARD_COLOR, Svg, TARGET_COLOR, TextAnchor};
+use super::svg::{PEER_COLOR, SWITCHBOARD_COLOR, Svg, TextAnchor};
 use crate::format_number;
 
 pub(super) const WIDTH: f64 = 860.0;
@@ -10,15 +10,6 @@ pub(super) const RIGHT: f64 = 20.0;
 const TOP: f64 = 44.0;
 const GAP: f64 = 40.0;
 
-/// A horizontal line that spans a part of the time axis.
-#[derive(Clone, Debug)]
-pub struct HorizontalLine {
-    /// The start and the end of the line.
-    pub seconds: (f64, f64),
-    /// The value of the line.
-    pub value: f64,
-}
-
 /// A plot of one time series. Its y-axis starts at zero.
 #[derive(Clone, Debug)]
 pub struct Panel {
@@ -26,8 +17,6 @@ pub struct Panel {
     pub title: String,
     /// The data points: time in seconds, and value.
     pub points: Vec<(f64, f64)>,
-    /// Levels to compare the values with.
-    pub levels: Vec<HorizontalLine>,
 }
 
 /// Draws panels with the same time axis.
@@ -45,8 +34,7 @@ pub fn plot_panels(title: &str, panels: &[Panel]) -> String {
 
 fn draw_panel(svg: &mut Svg, top: f64, end: f64, panel: &Panel) {
     let values = panel.points.iter().map(|point| point.1);
-    let highest = values.chain(panel.levels.iter().map(|level| level.value));
-    let highest = highest.fold(f64::MIN_POSITIVE, f64::max) * 1.05;
+    let highest = values.fold(f64::MIN_POSITIVE, f64::max) * 1.05;
     let bottom = top + 12.0 + PANEL_HEIGHT - 12.0;
     let x = |seconds: f64| LEFT + seconds / end * (WIDTH - LEFT - RIGHT);
     let y = |value: f64| bottom - value / highest * (PANEL_HEIGHT - 12.0);
@@ -57,9 +45,6 @@ fn draw_panel(svg: &mut Svg, top: f64, end: f64, panel: &Panel) {
     }
     let points: Vec<(f64, f64)> = panel.points.iter().map(|(s, v)| (x(*s), y(*v))).collect();
     svg.polyline(&points, SWITCHBOARD_COLOR);
-    for HorizontalLine { seconds, value } in &panel.levels {
-        svg.line((x(seconds.0), y(*value)), (x(seconds.1), y(*value)), TARGET_COLOR);
-    }
     svg.text((LEFT, bottom + 14.0), 11, TextAnchor::Start, "0 s");
     svg.text((WIDTH - RIGHT, bottom + 14.0), 11, TextAnchor::End, &format!("{end:.0} s"));
 }
@@ -70,12 +55,8 @@ mod tests {
 
     #[test]
     fn every_panel_has_a_line_of_values() {
-        let panel = Panel {
-            title: "memory".to_owned(),
-            points: vec![(0.0, 1.0), (1.0, 2.0)],
-            levels: vec![HorizontalLine { seconds: (0.0, 1.0), value: 2.2 }],
-        };
-        let svg = plot_panels("soak", &[panel.clone(), panel]);
+        let panel = Panel { title: "memory".to_owned(), points: vec![(0.0, 1.0), (1.0, 2.0)] };
+        let svg = plot_panels("faults", &[panel.clone(), panel]);
         assert_eq!(svg.matches("<polyline").count(), 2, "{svg}");
     }
 }

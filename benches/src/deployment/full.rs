@@ -44,11 +44,6 @@ impl FullDeployment {
         Self::start_processes::<1>(run, 1, DeploymentSecurity::Open, true, &[])
     }
 
-    /// Like [`Self::start_gateway_with_chat`], with three store nodes and TLS everywhere.
-    pub fn start_replicated(run: &BenchRun) -> Result<Self> {
-        Self::start_processes::<3>(run, 1, DeploymentSecurity::AllTls, true, &[])
-    }
-
     /// Starts three store nodes and two gateways with their chats, all with these environment variables.
     pub fn start_cluster(run: &BenchRun, variables: &[(&str, &str)]) -> Result<Self> {
         Self::start_processes::<3>(run, 2, DeploymentSecurity::Open, true, variables)

@@ -17,7 +17,6 @@ use std::time::Duration;
 use anyhow::Result;
 
 use self::figures::{IN_FLIGHT_MAX, LOADS, Layout, LoadRuns, RowLoad};
-use super::misbehaving_clients;
 use crate::chat_client::{DeviceProtocol, ExchangeFigures, MessageLoad, MessagePlan};
 use crate::deployment::security::{SecurityComparison, WITHOUT_SECURITY};
 use crate::deployment::{DeploymentSecurity, DevDeployment, FullDeployment};
@@ -46,8 +45,6 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     entries
         .push(cost("C11.refused", "messages refused in all runs", refused as f64, "").target(0.0));
     entries.push(measure_security(run)?);
-    run.print_progress("C11: misbehaving clients");
-    entries.extend(misbehaving_clients::measure(run)?);
     Ok(entries)
 }
 

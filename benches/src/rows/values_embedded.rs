@@ -13,11 +13,11 @@ use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
 use switchboard_engine::{Durability, Expiry, ManualClock, Options, Store};
 
-use super::log::{BareWriter, WRITES_PER_TURN};
 use crate::callers::measure_threads;
 use crate::entry::{ReportEntry, cost, load};
 use crate::measure::{Throughput, percentile};
 use crate::peers::PeerOutcome;
+use crate::peers::bare_writer::BareWriter;
 use crate::peers::value_store::{ExpiringStore, VALUE};
 use crate::probe;
 use crate::run::BenchRun;
@@ -27,6 +27,8 @@ const KEYS: u64 = 1_000_000;
 /// Each commit of random keys makes redb write most of its tree again.
 const FILL_BATCHES: u64 = 4;
 const SECONDS: u64 = 2;
+/// Puts and bare writes take turns, this many at a time, because the speed of a disk varies.
+const WRITES_PER_TURN: u64 = 50;
 /// Long enough to include checkpoints and compactions.
 const MAPPED_SECONDS: u64 = 5;
 const TIMED_ONE_IN: u64 = 31;

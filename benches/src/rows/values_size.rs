@@ -12,7 +12,6 @@ use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
 use switchboard_engine::{Durability, Options, Store};
 
-use super::recovery::REDIS_OPTIONS;
 use crate::entry::{ReportEntry, cost};
 use crate::measure::{anonymous_bytes, own_anonymous_bytes, percentile, timed};
 use crate::peers::PeerOutcome;
@@ -22,6 +21,8 @@ use crate::probe;
 use crate::run::BenchRun;
 use crate::workload::{mix, user};
 
+const REDIS_OPTIONS: &[&str] =
+    &["--appendonly", "yes", "--appendfsync", "everysec", "--auto-aof-rewrite-percentage", "0"];
 const VALUE: [u8; 100] = [b'v'; 100];
 const SESSION_BYTES: f64 = 132.0;
 const SCANS: u64 = 20_000;

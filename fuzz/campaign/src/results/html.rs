@@ -190,7 +190,6 @@ fn latency_panel(record: &SeedRecord) -> Panel {
         title: format!("seconds, for the slowest message written in each {step} s"),
         // The last point gives the panel the time axis of the timeline.
         points: points.chain([(record.seconds, 0.0)]).collect(),
-        levels: Vec::new(),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Tests of gateways with a real store, a chat process and devices.
 
-#[path = "../../../../benches/src/rows/misbehaving_clients/bad_requests.rs"]
+#[path = "../../../process/tests/process/bad_requests.rs"]
 #[allow(dead_code, reason = "devices do not use HTTP/2")]
 mod bad_requests;
 mod bursts;

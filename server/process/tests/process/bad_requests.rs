@@ -1,4 +1,4 @@
-//! Bad requests that a server must reject cheaply. The tests of `server/process` use them too.
+//! Bad requests that a server must reject cheaply. The tests of the gateway use them too.
 
 /// A TLS record with a part of a handshake.
 fn handshake_record(part: &[u8]) -> Vec<u8> {
