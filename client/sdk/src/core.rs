@@ -66,6 +66,7 @@ pub(crate) struct ClientCore {
 impl ClientCore {
     /// Creates the clients of the seed nodes, and starts to watch the shard map.
     pub(crate) fn start(addresses: &[String], options: ClientOptions) -> Result<Arc<Self>, Error> {
+        let options = options.limit_durations();
         let node_stop = options.own_node.as_ref().map(|node| node.stop.child_token());
         let stop = node_stop.unwrap_or_default();
         let alarms = Alarms::of_tasks(options.tasks.clone());

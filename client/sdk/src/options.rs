@@ -6,7 +6,10 @@ use switchboard_tasks::BackgroundTasks;
 use switchboard_transport::{Credentials, InProcessNetwork, PipeConnector};
 use tokio_util::sync::CancellationToken;
 
-/// Settings of a [`Client`](crate::Client).
+/// A longer time in the options counts as this one, which can be added to any instant.
+const DURATION_MAX: Duration = Duration::from_hours(30 * 365 * 24);
+
+/// Settings of a [`Client`](crate::Client). [`Duration::MAX`] sets no limit.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct ClientOptions {
@@ -67,6 +70,22 @@ impl Default for ClientOptions {
 }
 
 impl ClientOptions {
+    /// Shortens the times that would overflow a clock.
+    pub(crate) fn limit_durations(mut self) -> Self {
+        for duration in [
+            &mut self.deadline,
+            &mut self.connect_timeout,
+            &mut self.stall_timeout,
+            &mut self.keep_alive,
+            &mut self.keep_alive_timeout,
+            &mut self.backoff_base,
+            &mut self.backoff_max,
+        ] {
+            *duration = DURATION_MAX.min(*duration);
+        }
+        self
+    }
+
     /// Sets `deadline`.
     #[must_use]
     pub fn with_deadline(mut self, deadline: Duration) -> Self {

@@ -11,7 +11,7 @@ use switchboard_api::v1::ShardMapResponse;
 use switchboard_transport::Backoff;
 use tokio::{
     sync::watch,
-    time::{Instant, sleep_until, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use self::planner::{NextStep, RetryPlanner};
@@ -150,12 +150,11 @@ impl Retries {
     }
 
     async fn wait(&mut self, pause: Duration) {
-        let until = Instant::now() + pause;
-        let Some(shard_map) = &mut self.shard_map else { return sleep_until(until).await };
+        let Some(shard_map) = &mut self.shard_map else { return sleep(pause).await };
         tokio::select! {
             biased;
             Ok(()) = shard_map.changed() => {}
-            () = sleep_until(until) => {}
+            () = sleep(pause) => {}
         }
     }
 }

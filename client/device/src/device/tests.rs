@@ -109,3 +109,22 @@ async fn a_connected_device_stops_when_its_last_handle_is_dropped() {
     let stopped = async { while events.recv().await.is_some() {} };
     tokio::time::timeout(std::time::Duration::from_secs(60), stopped).await.unwrap();
 }
+
+#[tokio::test]
+async fn the_longest_durations_overflow_no_clock() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let gateway = GatewayAddress::Tcp(listener.local_addr().unwrap().to_string());
+    let options = DeviceOptions {
+        backoff: (std::time::Duration::MAX, std::time::Duration::MAX),
+        connect_timeout: std::time::Duration::MAX,
+        ..DeviceOptions::new("alice", 1, vec![gateway])
+    };
+    let (device, mut events) = Device::start(options);
+    let (connection, _) = GatewayConnection::accept(&listener).await;
+    assert!(matches!(events.recv().await, Some(Event::Online { .. })));
+    drop(connection);
+    assert!(matches!(events.recv().await, Some(Event::Offline { .. })));
+    device.go_offline(Offline::Goodbye).await;
+    device.go_online();
+    GatewayConnection::accept(&listener).await;
+}

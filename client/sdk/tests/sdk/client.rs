@@ -489,3 +489,20 @@ fn calls_fail_once_the_runtime_of_their_client_has_ended() {
         assert!(!error.may_have_taken_effect(), "{error}");
     });
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_longest_durations_overflow_no_clock() {
+    let store = FakeStore::start().await;
+    let mut options = ClientOptions::default().with_deadline(Duration::MAX);
+    options.connect_timeout = Duration::MAX;
+    options.stall_timeout = Duration::MAX;
+    options.keep_alive = Duration::MAX;
+    options.keep_alive_timeout = Duration::MAX;
+    options.backoff_max = Duration::MAX;
+    let client = Client::connect(&store.addresses(), options).unwrap();
+    client.ready(Duration::MAX).await.unwrap();
+    client.shard_map().await.unwrap();
+    client.enqueue(vec![item("alice", 0)]).await.unwrap();
+    client.directory().send(("alice", 1), 7, "bob", "hello").await.unwrap();
+    assert!(client.alarms().list().is_empty());
+}
