@@ -20,6 +20,10 @@ impl SourceInfo {
         self.0.lines().any(|line| line.ends_with("_mode:sentinel"))
     }
 
+    pub(crate) fn run_id(&self) -> Option<&str> {
+        self.find("run_id")
+    }
+
     /// The number of keys in each database that has any.
     pub(crate) fn count_keys(&self) -> BTreeMap<u32, u64> {
         let key_counts = self.0.lines().filter_map(|line| {

@@ -4,7 +4,7 @@
 //! Redis ─▶ source ── keys ──▶ target ── writes ──▶ the store
 //!                               ▲ plan: what to do with one key, by its note
 //! ```
-//! A second pass goes through the notes, and removes the copies of keys that are gone in Redis.
+//! Before that, `removal` goes through the notes, and deletes the copies of keys that are gone in Redis.
 //!
 //! The commands return boxed futures, so that their code is compiled in this crate. A release build
 //! optimizes this crate, but not its caller.
@@ -19,6 +19,7 @@ mod limits;
 mod note;
 mod plan;
 pub mod redis_client;
+mod removal;
 mod source;
 mod survey;
 mod target;
@@ -26,6 +27,7 @@ mod target;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use indicatif::{ProgressBar, ProgressFinish};
 use serde::Serialize;
@@ -40,6 +42,7 @@ use self::failures::KeyFailures;
 use self::note::identify_source;
 use self::plan::KeyOutcome;
 use self::redis_client::RedisAddress;
+use self::removal::remove_missing;
 use self::source::{RedisSource, SourceValue};
 use self::survey::SourceSurvey;
 use self::target::ImportTarget;
@@ -60,15 +63,24 @@ struct ImportSummary {
     other_databases: BTreeMap<u32, u64>,
 }
 
+/// The losses that the operator accepts.
+#[derive(Clone, Copy, Debug)]
+pub struct ImportOptions {
+    /// Copy hashes whose fields expire, without these lifetimes.
+    pub drops_field_lifetimes: bool,
+    /// Delete the copies of missing keys, even if Redis has restarted or lacks most keys.
+    pub deletes_missing: bool,
+}
+
 /// Copies the database at `address` into `namespace`, and prints the numbers of keys.
 ///
 /// # Errors
-/// When a server fails, or a key was not copied.
+/// When a server fails, a key was not copied, or Redis seems to have lost keys.
 pub fn copy_database(
     address: &RedisAddress,
     client: Client,
     namespace: String,
-    drops_field_lifetimes: bool,
+    options: ImportOptions,
     output: OutputFormat,
 ) -> LocalBoxFuture<'_, Result<(), CommandError>> {
     Box::pin(async move {
@@ -80,26 +92,27 @@ pub fn copy_database(
             return Err(CommandError::new(why));
         }
         let (mut source, info) =
-            Box::pin(RedisSource::connect(address, drops_field_lifetimes)).await?;
+            Box::pin(RedisSource::connect(address, options.drops_field_lifetimes)).await?;
         if let Some(letters) = key_events::read_letters(&mut source).await? {
             Box::pin(key_events::add_letters(&client, &letters)).await?;
         }
-        let target = ImportTarget::new(
-            client,
-            namespace,
-            identify_source(&address.host, address.port, database),
-        );
+        let source_id = identify_source(&address.host, address.port, database, info.run_id());
+        let target = ImportTarget::new(client, namespace, source_id);
 
         let mut key_counts = info.count_keys();
         let bar = new_progress_bar(key_counts.remove(&database));
         let mut summary = ImportSummary::default();
+        let report = |key: Bytes, outcome| summary.count(&key, outcome, &bar);
+        let refusal =
+            Box::pin(remove_missing(&mut source, &target, options.deletes_missing, report)).await?;
+        bar.set_position(0);
         Box::pin(copy_all(&mut source, &target, format, &mut summary, &bar)).await?;
-        Box::pin(remove_deleted(&mut source, &target, &mut summary, &bar)).await?;
         bar.finish_and_clear();
         if address.database.is_none() {
             summary.other_databases = key_counts;
         }
-        summary.print(output)
+        let printed = summary.print(output);
+        refusal.map_or(printed, Err)
     })
 }
 
@@ -180,29 +193,6 @@ fn find_needed_feature(value: &SourceValue) -> FormatFeature {
         _ if value.key.len() > SHORT_KEY_BYTES_MAX => FormatFeature::LongKeys,
         ValueKind::SortedSet => FormatFeature::SortedSets,
         _ => FormatFeature::Fields,
-    }
-}
-
-async fn remove_deleted(
-    source: &mut RedisSource,
-    target: &ImportTarget,
-    summary: &mut ImportSummary,
-    bar: &ProgressBar,
-) -> Result<(), CommandError> {
-    let mut after = None;
-    loop {
-        let (copies, next_after) = target.list_copies(after).await?;
-        let deleted = source.keep_deleted(copies).await?;
-        for (key, outcome) in Box::pin(target.copy(deleted)).await? {
-            // The other counts are about the keys that Redis has.
-            if matches!(outcome, KeyOutcome::Removed | KeyOutcome::Failed(_)) {
-                summary.count(&key, outcome, bar);
-            }
-        }
-        if next_after.is_none() {
-            return Ok(());
-        }
-        after = next_after;
     }
 }
 

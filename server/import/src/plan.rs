@@ -57,6 +57,14 @@ pub(crate) enum CopyStep {
     RemoveNote,
 }
 
+/// What becomes of the copies whose keys Redis lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MissingKeys {
+    Delete,
+    /// Their notes say so, so that later imports spare them too.
+    Spare,
+}
+
 /// `value` is the key in the target namespace, and `noted` the key among the notes.
 pub(crate) fn plan_key(
     source_id: SourceId,
@@ -64,9 +72,6 @@ pub(crate) fn plan_key(
     value: &StoredKey,
     noted: &StoredKey,
 ) -> (KeyOutcome, Vec<CopyStep>) {
-    if source.is_deleted() {
-        return plan_removal(value, noted);
-    }
     let digest = digest_value(source.kind, &source.pieces);
     let ttl_ms = source.time_left_ms();
     let exceeds =
@@ -114,7 +119,11 @@ pub(crate) fn plan_key(
 }
 
 /// For a key that Redis no longer has.
-fn plan_removal(value: &StoredKey, noted: &StoredKey) -> (KeyOutcome, Vec<CopyStep>) {
+pub(crate) fn plan_removal(
+    missing_keys: MissingKeys,
+    value: &StoredKey,
+    noted: &StoredKey,
+) -> (KeyOutcome, Vec<CopyStep>) {
     let Some(note) = noted.note.filter(|note| may_write(value, Some(*note))) else {
         return (KeyOutcome::LeftAlone, Vec::new());
     };
@@ -129,17 +138,22 @@ fn plan_removal(value: &StoredKey, noted: &StoredKey) -> (KeyOutcome, Vec<CopySt
     if !(shortest_ms..=longest_ms).contains(&value.time_left_ms) {
         return (KeyOutcome::LeftAlone, Vec::new());
     }
+    if missing_keys == MissingKeys::Spare {
+        let mark = CopyStep::Note(NoteState::Spared, note.digest);
+        let steps = if note.state == NoteState::Spared { Vec::new() } else { vec![mark] };
+        return (KeyOutcome::LeftAlone, steps);
+    }
     let announce = CopyStep::Note(NoteState::Removing, note.digest);
     let remove = CopyStep::Remove { expires_at_ms: value.expires_at_ms };
     (KeyOutcome::Removed, vec![announce, remove, CopyStep::RemoveNote])
 }
 
 /// True if the store has what an import has written, or has never had the key.
-fn may_write(value: &StoredKey, note: Option<ImportNote>) -> bool {
+pub(crate) fn may_write(value: &StoredKey, note: Option<ImportNote>) -> bool {
     let Some(note) = note else { return value.version == 0 };
     match note.state {
         NoteState::Writing => value.version == note.version || value.digest == Some(note.digest),
-        NoteState::Copied => value.version == note.version,
+        NoteState::Copied | NoteState::Spared => value.version == note.version,
         NoteState::Removing => value.version == note.version || value.version == 0,
         NoteState::Foreign => false,
     }
@@ -156,13 +170,16 @@ mod tests {
     use crate::note::NEVER_EXPIRES;
 
     const DAY_MS: u64 = 24 * 60 * 60 * 1000;
-    const SOURCE_ID: SourceId = [1; 8];
+    const SOURCE_ID: SourceId = SourceId { database: [1; 8], run: [2; 8] };
 
     fn plan_key(
         source: &SourceValue,
         value: &StoredKey,
         noted: &StoredKey,
     ) -> (KeyOutcome, Vec<CopyStep>) {
+        if source.pieces.is_empty() {
+            return plan_removal(MissingKeys::Delete, value, noted);
+        }
         super::plan_key(SOURCE_ID, source, value, noted)
     }
 

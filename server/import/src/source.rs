@@ -45,10 +45,6 @@ impl SourceValue {
         Self { key, kind: ValueKind::String, pieces: Vec::new(), ttl_ms, read_at: Instant::now() }
     }
 
-    pub(crate) fn is_deleted(&self) -> bool {
-        self.pieces.is_empty()
-    }
-
     /// The time that is left now and at least 1, or [`NEVER_EXPIRES`].
     pub(crate) fn time_left_ms(&self) -> u64 {
         match self.ttl_ms {
@@ -141,21 +137,20 @@ impl RedisSource {
         Ok(Some(batch))
     }
 
-    /// Returns those of `values` whose keys Redis does not have. Call it after the last batch.
-    pub(crate) async fn keep_deleted(
+    /// Tells for each of `values` whether Redis lacks its key. Call it before the first batch.
+    pub(crate) async fn find_missing(
         &mut self,
-        values: Vec<SourceValue>,
-    ) -> Result<Vec<SourceValue>, CommandError> {
-        for value in &values {
+        values: &[SourceValue],
+    ) -> Result<Vec<bool>, CommandError> {
+        for value in values {
             self.connection.queue("TYPE", &[&value.key[..]]);
         }
-        let mut deleted = Vec::new();
-        for value in values {
-            if expect_strings("TYPE", self.connection.receive().await?)?.concat() == b"none" {
-                deleted.push(value);
-            }
+        let mut are_missing = Vec::new();
+        for _ in values {
+            let kind = expect_strings("TYPE", self.connection.receive().await?)?.concat();
+            are_missing.push(kind == b"none");
         }
-        Ok(deleted)
+        Ok(are_missing)
     }
 
     /// How often each command has been called, if the server tells it. Call it before the first batch.

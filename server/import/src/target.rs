@@ -17,7 +17,7 @@ use crate::limits::{IMPORT_ATTEMPTS_MAX, IMPORT_BATCH_KEYS_MAX};
 use crate::note::{
     ImportNote, NEVER_EXPIRES, NoteState, SourceId, ValueDigest, digest_value, note_ttl_ms,
 };
-use crate::plan::{CopyStep, KeyOutcome, StoredKey, plan_key};
+use crate::plan::{CopyStep, KeyOutcome, MissingKeys, StoredKey, plan_key, plan_removal};
 use crate::source::SourceValue;
 
 /// The namespace of the notes has this before the name of the target namespace.
@@ -30,7 +30,7 @@ pub(crate) struct ImportTarget {
     client: Client,
     namespace: Bytes,
     notes: Bytes,
-    source_id: SourceId,
+    pub(crate) source_id: SourceId,
 }
 
 /// A key whose plan is being carried out.
@@ -64,7 +64,8 @@ impl ImportTarget {
         let page = Box::pin(self.client.scan_values(request)).await?;
         let copies = page.values.into_iter().filter_map(|stored| {
             let note = ImportNote::decode(&stored.data)?;
-            let is_copy = note.source == self.source_id && note.state != NoteState::Foreign;
+            let is_of_source = note.source.database == self.source_id.database;
+            let is_copy = is_of_source && note.state != NoteState::Foreign;
             is_copy.then(|| {
                 SourceValue::deleted(stored.key, note.expected_source_ttl_ms(stored.ttl_ms))
             })
@@ -75,16 +76,46 @@ impl ImportTarget {
     /// Takes keys that all differ. Fails if the store takes no more writes.
     pub(crate) async fn copy(
         &self,
+        sources: Vec<SourceValue>,
+    ) -> Result<Vec<(Bytes, KeyOutcome)>, CommandError> {
+        self.carry_out(sources, |source, value, noted| {
+            plan_key(self.source_id, source, value, noted)
+        })
+        .await
+    }
+
+    /// Like [`Self::copy`], for keys that Redis lacks.
+    pub(crate) async fn remove(
+        &self,
+        sources: Vec<SourceValue>,
+        missing_keys: MissingKeys,
+    ) -> Result<Vec<(Bytes, KeyOutcome)>, CommandError> {
+        self.carry_out(sources, |_, value, noted| plan_removal(missing_keys, value, noted)).await
+    }
+
+    /// Returns the value and the note of each key.
+    pub(crate) async fn read_with_notes(
+        &self,
+        sources: &[SourceValue],
+    ) -> Result<Vec<(StoredKey, StoredKey)>, CommandError> {
+        let notes = self.read(&self.notes, sources).await?;
+        let values = self.read(&self.namespace, sources).await?;
+        Ok(values.into_iter().zip(notes).collect())
+    }
+
+    async fn carry_out(
+        &self,
         mut sources: Vec<SourceValue>,
+        plan: impl Fn(&SourceValue, &StoredKey, &StoredKey) -> (KeyOutcome, Vec<CopyStep>),
     ) -> Result<Vec<(Bytes, KeyOutcome)>, CommandError> {
         let mut outcomes = Vec::new();
         for _ in 0..IMPORT_ATTEMPTS_MAX {
-            let notes = self.read(&self.notes, &sources).await?;
-            let values = self.read(&self.namespace, &sources).await?;
-            let keys = std::mem::take(&mut sources).into_iter().zip(values.iter().zip(&notes));
-            let mut copies: Vec<KeyCopy> = keys
-                .map(|(source, (value, noted))| KeyCopy::plan(self.source_id, source, value, noted))
-                .collect();
+            let stored = self.read_with_notes(&sources).await?;
+            let mut copies = Vec::new();
+            for (source, (value, noted)) in std::mem::take(&mut sources).into_iter().zip(&stored) {
+                let planned = plan(&source, value, noted);
+                copies.push(KeyCopy::new(source, value, noted, planned));
+            }
             self.write(&mut copies).await?;
             for copy in copies {
                 match copy.outcome {
@@ -197,13 +228,12 @@ impl ImportTarget {
 }
 
 impl KeyCopy {
-    fn plan(
-        source_id: SourceId,
+    fn new(
         source: SourceValue,
         value: &StoredKey,
         noted: &StoredKey,
+        (outcome, steps): (KeyOutcome, Vec<CopyStep>),
     ) -> Self {
-        let (outcome, steps) = plan_key(source_id, &source, value, noted);
         Self {
             source,
             steps: steps.into(),

@@ -21,7 +21,7 @@ use switchboard_api::{
 };
 use switchboard_engine::{Fields, SortedSet};
 use switchboard_import::{
-    NOTES_PREFIX, copy_database,
+    ImportOptions, NOTES_PREFIX, copy_database,
     redis_client::{PASSWORD_VARIABLE, RedisAddress},
     survey_database,
 };
@@ -393,6 +393,9 @@ pub(crate) struct ValueImportArgs {
     /// Copy hashes whose fields expire (HEXPIRE); such a field then stays as long as its hash
     #[arg(long)]
     drop_field_lifetimes: bool,
+    /// Delete the copies of keys that Redis lacks, even if it has restarted or lacks most of them
+    #[arg(long, conflicts_with = "dry_run")]
+    delete_missing: bool,
     #[command(flatten)]
     store: StoreArgs,
 }
@@ -407,7 +410,11 @@ impl ValueImportArgs {
             return survey_database(&address, self.drop_field_lifetimes, output).await;
         }
         let client = self.store.connect_with_timeout(IMPORT_TIMEOUT).await?;
-        copy_database(&address, client, namespace, self.drop_field_lifetimes, output).await
+        let options = ImportOptions {
+            drops_field_lifetimes: self.drop_field_lifetimes,
+            deletes_missing: self.delete_missing,
+        };
+        copy_database(&address, client, namespace, options, output).await
     }
 }
 

@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 use switchboard_harness::{BlockingRespClient, parse_json};
 use tempfile::TempDir;
 
-use crate::support::{DevServer, command, run_successfully, text};
+use crate::last_copies::expect_reply;
+use crate::support::{DevServer, command, run_successfully, start_server, text};
 
 const GET_EVENTS: &str = "CONFIG GET notify-keyspace-events";
 
@@ -197,10 +198,62 @@ fn a_further_import_removes_what_redis_has_lost_unless_the_application_uses_it()
     for line in ["SET written mine", "EXPIRE renewed 9000", "SET own mine"] {
         target.redis.call(line);
     }
-    assert_eq!(target.json(&format!("import --from {}", source.url()))["removed"], 521);
+    let errors = expect_exit(&target.try_import(&source.url()), 1);
+    assert!(
+        errors.contains("lacks 522 of 522 copied keys, and it may have been emptied"),
+        "{errors}"
+    );
+    let confirmed = format!("import --delete-missing --from {}", source.url());
+    assert_eq!(target.json(&confirmed)["removed"], 521);
     assert_eq!(target.keys(), ["merged", "own", "renewed", "written"]);
     source.redis.call("SET lock again EX 5000");
     assert_eq!(target.import(&source.url()), [1, 0, 0, 0, 0]);
+}
+
+#[test]
+fn new_keys_in_an_emptied_redis_are_copied_and_do_not_hide_the_loss() {
+    let [mut source, mut target] = [(); 2].map(|()| RedisServer::start());
+    source.redis.call("MSET a 1 b 1");
+    target.import(&source.url());
+    source.redis.call("FLUSHDB");
+    source.redis.call("MSET c 1 d 1 e 1");
+    for _ in 0..2 {
+        let errors = expect_exit(&target.try_import(&source.url()), 1);
+        assert!(errors.contains("--delete-missing"), "{errors}");
+        assert_eq!(target.keys(), ["a", "b", "c", "d", "e"]);
+    }
+    // Once Redis has the keys again, imports follow its deletions.
+    source.redis.call("MSET a 1 b 1");
+    target.import(&source.url());
+    source.redis.call("DEL a");
+    target.import(&source.url());
+    assert_eq!(target.keys(), ["b", "c", "d", "e"]);
+}
+
+#[test]
+fn an_import_from_a_restarted_redis_deletes_nothing_until_that_is_confirmed() {
+    let data = tempfile::tempdir().unwrap();
+    let flags = ["--single", "--data", data.path().to_str().unwrap()];
+    let mut source = start_server("store", &flags, &["--listen", "--http", "--listen-resp"]);
+    let url = format!("redis://{}", source.arg("--listen-resp"));
+    let mut target = RedisServer::start();
+    expect_reply(&source, "MSET a 1 b 1 c 1 d 1", "+OK");
+    target.import(&url);
+    // To the import, this is a restart from a snapshot that lacks the latest key.
+    expect_reply(&source, "DEL d", ":");
+    source.restart().unwrap();
+
+    let errors = expect_exit(&target.try_import(&url), 1);
+    assert!(
+        errors.contains("lacks 1 of 4 copied keys, and it seems to have restarted"),
+        "{errors}"
+    );
+    expect_exit(&target.try_import(&url), 1);
+    assert_eq!(target.keys(), ["a", "b", "c", "d"]);
+    target.import(&format!("{url} --delete-missing"));
+    expect_reply(&source, "DEL c", ":");
+    target.import(&url);
+    assert_eq!(target.keys(), ["a", "b"]);
 }
 
 #[test]
