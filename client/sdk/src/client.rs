@@ -39,8 +39,10 @@ pub use self::sessions::LocatedUsers;
 /// node that has failed until the node answers a probe. Meanwhile other nodes forward the requests.
 ///
 /// The client keeps to the cluster of most addresses that answer at its start. An address of another
-/// cluster gets no calls, and raises the alarm `foreign_cluster`. The client changes its cluster only if
-/// no node of the old one answers, and one of their addresses shows a new id, as after a restore.
+/// cluster gets no calls, and raises the alarm `foreign_cluster`. The client never leaves a cluster that
+/// serves. If no node of its cluster answers, it follows one that serves at an address of its present or
+/// earlier clusters, as after a restore. After 10 s without service, it also follows a cluster that
+/// serves at a majority of its addresses.
 ///
 /// A batch has at most 1,024 items, and each item has its own result: `OVERLOADED` means that the
 /// item was not executed, and `UNAVAILABLE` means that the outcome is unknown.
@@ -124,7 +126,8 @@ impl Client {
     /// Waits until a node has sent the shard map.
     ///
     /// # Errors
-    /// `Rejected` if the addresses belong to several clusters, and none of these has most of them.
+    /// `Rejected` if the addresses belong to several clusters, and neither their numbers nor their
+    /// service decide between these.
     pub async fn ready(&self, wait_max: Duration) -> Result<(), Error> {
         let mut shard_map = self.core.shard_map();
         let arrival = async { shard_map.wait_for(Option::is_some).await.is_ok() };

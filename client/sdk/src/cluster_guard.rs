@@ -2,9 +2,11 @@
 //!
 //! A node leaves its cluster only by a restart, which closes its connections. So the guard checks each
 //! new connection and each shard map, and calls pay nothing. Where one answer cannot decide, the guard
-//! asks all addresses in a *survey*. [`choice`] has the rules.
+//! asks all addresses in a *survey*. [`rules`] decides by the answers, and [`choice`] remembers them.
 
+mod answers;
 mod choice;
+mod rules;
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -13,23 +15,24 @@ use switchboard_api::{
     alarm,
     v1::{ShardMapRequest, ShardMapResponse, cluster_service_client::ClusterServiceClient},
 };
-use switchboard_transport::ConnectionCheck;
+use switchboard_transport::{ConnectionCheck, ConnectionEnd};
 use tokio::{
     sync::{Notify, watch},
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tracing::warn;
 
 pub use self::choice::AddressReport;
-use self::choice::{AddressAnswer, AddressVerdict, ClusterChoice, SurveyAnswers};
+use self::{
+    answers::{AddressAnswer, SurveyAnswers},
+    choice::{AddressVerdict, ClusterChoice},
+};
 use crate::{Alarms, ClientOptions, Error, endpoint::build_endpoint, error};
 
 /// After the first address has named its cluster, a starting client waits this long for the others.
 const LATE_ANSWER_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The shortest pause between two surveys.
 const SURVEY_PAUSE_MIN: Duration = Duration::from_millis(100);
-/// How often a survey is repeated while an address is wrong.
-const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) struct ClusterGuard {
     options: ClientOptions,
@@ -61,15 +64,30 @@ impl ClusterGuard {
         })
     }
 
-    async fn check_connection(&self, address: &str) -> Result<(), String> {
-        if self.choice.borrow().has_one_address() {
-            return Ok(());
+    async fn check_connection(&self, address: &str) -> Result<ConnectionEnd, String> {
+        let end = self.wait_until_left(address);
+        if !self.choice.borrow().has_one_address() {
+            // If this call fails, so will the caller's, which then reports the cause.
+            if let Ok(map) = self.ask_for_map(address).await {
+                self.record_map(address, &map);
+            }
+            self.check_address(address).await?;
         }
-        // If this call fails, so will the caller's, which then reports the cause.
-        if let Ok(map) = self.ask_for_map(address).await {
-            self.record_map(address, &map);
-        }
-        self.check_address(address).await
+        Ok(end)
+    }
+
+    /// Resolves when the client has changed to a cluster to which `address` does not belong. The old
+    /// node may still run, and would keep the streams of the client.
+    fn wait_until_left(&self, address: &str) -> ConnectionEnd {
+        let address = address.to_owned();
+        let mut choice = self.choice.subscribe();
+        let changes = choice.borrow().count_changes();
+        Box::pin(async move {
+            let has_left =
+                |it: &ClusterChoice| it.count_changes() > changes && it.is_foreign(&address);
+            // The endpoint of the connection has the guard, and so the sender.
+            let _ = choice.wait_for(has_left).await;
+        })
     }
 
     /// Fails with an explanation if the client must not use the map that `address` has sent.
@@ -83,7 +101,11 @@ impl ClusterGuard {
     }
 
     pub(crate) fn record_map(&self, address: &str, map: &ShardMapResponse) {
+        let was_foreign = self.is_foreign(address);
         self.change_choice(|choice| choice.record(address, AddressAnswer::from_map(map)));
+        if !was_foreign && self.is_foreign(address) {
+            self.survey_request.notify_one();
+        }
     }
 
     /// Notes the map that the client routes by, and the addresses that it takes from that map.
@@ -129,6 +151,11 @@ impl ClusterGuard {
         self.choice.borrow().is_skipped(address)
     }
 
+    /// If `map` is of a cluster that the client has left, returns the addresses of the present one.
+    pub(crate) fn list_successor_addresses(&self, map: &ShardMapResponse) -> Vec<String> {
+        self.choice.borrow().list_successor_addresses(map)
+    }
+
     /// Returns a receiver that is notified when [`Self::is_skipped`] may have changed.
     pub(crate) fn watch_choice(&self) -> watch::Receiver<ClusterChoice> {
         self.choice.subscribe()
@@ -152,7 +179,7 @@ impl ClusterGuard {
 
     /// Call this when a node fails: an address that is skipped may lead to its replacement.
     pub(crate) fn recheck_wrong_addresses(&self) {
-        if self.choice.borrow().has_wrong_address() {
+        if self.choice.borrow().may_have_successor() {
             self.survey_request.notify_one();
         }
     }
@@ -170,9 +197,9 @@ impl ClusterGuard {
             self.survey_request.notify_one();
         }
         loop {
-            let is_requested =
-                timeout(SURVEY_INTERVAL, self.survey_request.notified()).await.is_ok();
-            if is_requested || self.choice.borrow().has_wrong_address() {
+            let interval = self.choice.borrow().survey_interval();
+            let is_requested = timeout(interval, self.survey_request.notified()).await.is_ok();
+            if is_requested || self.choice.borrow().needs_regular_surveys() {
                 self.survey().await;
                 self.survey_end.notify_waiters();
                 sleep(SURVEY_PAUSE_MIN).await;
@@ -184,6 +211,7 @@ impl ClusterGuard {
         // A connection to a node that is silent for this long has been closed by its pings.
         let silence_max = self.options.keep_alive.saturating_add(self.options.keep_alive_timeout);
         let wait_max = silence_max.max(self.options.connect_timeout);
+        let asked_at = Instant::now();
         let addresses = self.choice.borrow().list_addresses();
         let calls = addresses.into_iter().map(|address| self.ask_and_record(address, wait_max));
         let mut pending = FuturesUnordered::from_iter(calls);
@@ -202,7 +230,7 @@ impl ClusterGuard {
             self.change_choice(|choice| choice.choose_first(&answers, awaited));
         }
         self.change_choice(|choice| {
-            if let Some((old, new)) = choice.follow_replacement(&answers) {
+            if let Some((old, new)) = choice.finish_survey(&answers, asked_at) {
                 warn!(%old, %new, "another cluster has replaced the store, and is used from now on");
             }
         });

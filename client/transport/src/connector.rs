@@ -2,7 +2,6 @@
 
 use std::{
     error::Error,
-    fmt,
     future::ready,
     io,
     sync::{Arc, OnceLock},
@@ -14,30 +13,12 @@ use futures::future::BoxFuture;
 use tokio::time::timeout;
 use tonic::{codegen::Service, transport::Uri};
 
+use crate::connection_check::{CheckedConnection, ConnectionCheck};
+
 type BoxError = Box<dyn Error + Send + Sync>;
 
 /// The message of a channel's first failed connect.
 pub(crate) type ConnectFailure = Arc<OnceLock<String>>;
-
-/// Decides whether a new connection may be used. A refusal counts as a failed connect.
-#[derive(Clone)]
-#[doc(hidden)]
-pub struct ConnectionCheck(Arc<dyn Fn() -> PendingCheck + Send + Sync>);
-
-type PendingCheck = BoxFuture<'static, Result<(), String>>;
-
-impl ConnectionCheck {
-    /// `check` fails with the reason for a refusal.
-    pub fn new(check: impl Fn() -> PendingCheck + Send + Sync + 'static) -> Self {
-        Self(Arc::new(check))
-    }
-}
-
-impl fmt::Debug for ConnectionCheck {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ConnectionCheck").finish_non_exhaustive()
-    }
-}
 
 /// One time limit covers the name lookup, TCP and TLS. tonic's own limit does not cover the lookup,
 /// and with TLS its error does not show that nothing was sent.
@@ -54,9 +35,9 @@ impl<C> Service<Uri> for TimedConnector<C>
 where
     C: Service<Uri, Response: Send + 'static, Error: Into<BoxError>, Future: Send + 'static>,
 {
-    type Response = C::Response;
+    type Response = CheckedConnection<C::Response>;
     type Error = BoxError;
-    type Future = BoxFuture<'static, Result<C::Response, BoxError>>;
+    type Future = BoxFuture<'static, Result<Self::Response, BoxError>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
         self.inner.poll_ready(context).map_err(Into::into)
@@ -73,10 +54,11 @@ where
         let connecting = async move {
             let connection = connect_within(time_max, opening).await?;
             // The check comes second, so that a process which starts in between is checked too.
-            if let Some(ConnectionCheck(check)) = check {
-                connect_within(time_max, check()).await?;
-            }
-            Ok::<_, BoxError>(connection)
+            let end = match check {
+                Some(check) => Some(connect_within(time_max, check.run()).await?),
+                None => None,
+            };
+            Ok::<_, BoxError>(CheckedConnection::new(connection, end))
         };
         Box::pin(async move {
             let connected = connecting.await;

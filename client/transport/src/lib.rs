@@ -19,6 +19,7 @@
 
 #![forbid(unsafe_code)]
 
+mod connection_check;
 mod connector;
 mod credentials;
 mod endpoint;
@@ -30,7 +31,7 @@ mod streams;
 mod text_file;
 
 #[doc(hidden)]
-pub use connector::ConnectionCheck;
+pub use connection_check::{ConnectionCheck, ConnectionEnd};
 pub use credentials::{
     CertificateFileError, Credentials, TLS_READ_BUFFER_BYTES, is_certificate_expired,
     prefer_fast_curves, read_key_pair,

@@ -16,6 +16,8 @@ pub(crate) enum Host {
     App(u8),
     /// Has the clients that record histories, by plain gRPC and the Redis protocol.
     Recorder,
+    /// A store node that a story runs for itself. No fault hits it.
+    SideNode(u8),
 }
 
 impl Host {
@@ -32,6 +34,7 @@ impl Host {
             Self::Gateway(number) => (3, number),
             Self::App(number) => (4, number),
             Self::Recorder => (5, 1),
+            Self::SideNode(number) => (6, number),
         };
         Ipv4Addr::new(127, 0, kind, number)
     }
@@ -50,6 +53,7 @@ impl fmt::Display for Host {
             Self::Gateway(number) => write!(f, "gateway-{number}"),
             Self::App(number) => write!(f, "app-{number}"),
             Self::Recorder => f.write_str("recorder"),
+            Self::SideNode(number) => write!(f, "side-node-{number}"),
         }
     }
 }

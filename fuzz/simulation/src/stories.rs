@@ -3,17 +3,21 @@
 //! A *story* is an async function that makes some calls, and checks what it was promised. It does not
 //! know which faults are active. A short story begins many times in a run, each time with a new user.
 //! If one of its calls fails during an outage, it is promised nothing, and ends with `?`. A long story
-//! begins once, and lasts until the faults have ended.
+//! begins once, and lasts until the faults have ended. A side story starts and kills clusters of its own.
+//! These cost much time, so the seeds take turns with the side stories.
 
 mod back_end;
 mod campaign_clients;
 mod devices;
+mod large_steps;
 mod operator;
 mod own_gateway;
 mod redis;
 mod scene;
+mod side_cluster;
 mod slow_clients;
 mod tabs;
+mod two_clusters;
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -42,6 +46,7 @@ pub(crate) struct Story {
 enum StoryLength {
     Short,
     Long,
+    Side,
 }
 
 /// The host on which a story runs.
@@ -86,17 +91,24 @@ pub(crate) const STORIES: &[Story] = &[
     story!("redis-behind-a-balancer", Short, Outside, redis::write_through_balancer),
     story!("slow-upload", Long, Outside, slow_clients::upload_steadily),
     story!("slow-pipeline-reader", Long, Outside, slow_clients::read_pipelines_steadily),
+    story!("large-transactions", Long, Outside, large_steps::replace_catalogue),
     story!("device-traffic", Long, Outside, campaign_clients::run_device_traffic),
     story!("user-histories", Long, Recorder, campaign_clients::record_users),
     story!("value-histories", Long, Recorder, campaign_clients::record_values),
+    story!("empty-node-answers-first", Side, Outside, two_clusters::return_from_empty_cluster),
+    story!("cluster-loses-its-majority", Side, Outside, two_clusters::leave_after_outage),
+    story!("tie-with-an-old-node", Side, Outside, two_clusters::start_at_tie),
+    story!("elections-beside-another-cluster", Side, Outside, two_clusters::stay_during_elections),
 ];
 
 /// Begins short stories until `end`, and returns when all stories are over.
 pub(crate) async fn tell_stories(world: &'static World, stories: &[&'static Story], end: Instant) {
-    let (short, long): (Vec<&Story>, Vec<&Story>) =
-        stories.iter().partition(|story| story.length == StoryLength::Short);
+    let select = |length| Vec::from_iter(stories.iter().copied().filter(|it| it.length == length));
+    let short = select(StoryLength::Short);
+    let side = select(StoryLength::Side);
+    let side_story = side.get(world.seed as usize % side.len().max(1)).copied();
     let mut begun = Vec::new();
-    for story in long {
+    for story in select(StoryLength::Long).into_iter().chain(side_story) {
         begun.push(begin_story(world, story, begun.len()));
     }
     while Instant::now() < end {
@@ -133,7 +145,9 @@ fn begin_story(
             (Err(error), StoryLength::Short) => {
                 tracing::info!("{} gives up: {error:#}", scene.user)
             }
-            (Err(error), StoryLength::Long) => scene.check(Guarantee::Recovery, false, error),
+            (Err(error), StoryLength::Long | StoryLength::Side) => {
+                scene.check(Guarantee::Recovery, false, error)
+            }
         }
     });
     (scene, task)

@@ -97,6 +97,18 @@ fn a_client_that_keeps_to_a_leader_without_a_majority_is_found() {
 }
 
 #[test]
+fn a_client_that_forgets_its_first_cluster_is_found() {
+    let arguments = "--seconds=1 --faults=transfer --stories=empty-node-answers-first";
+    assert_found("earlier-clusters-forgotten", arguments, "does not find the real cluster");
+}
+
+#[test]
+fn a_client_that_takes_every_answer_for_service_is_found() {
+    let arguments = "--seconds=1 --faults=transfer --stories=tie-with-an-old-node";
+    assert_found("every-member-serves", arguments, "does not find the new cluster");
+}
+
+#[test]
 fn a_node_that_cuts_a_steady_upload_is_found() {
     let arguments = "--seconds=28 --faults=transfer --stories=slow-upload";
     assert_found("progress-ignored", arguments, "a steady client is cut");

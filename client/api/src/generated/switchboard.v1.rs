@@ -1018,6 +1018,11 @@ pub mod claim_request {
         /// number in all later calls. The number in `device` must then be 0. Needs storage format 10.
         #[prost(uint32, tag = "6")]
         pub tab_number: u32,
+        /// The login token is valid for every device of its user. The result is then also FENCED if an
+        /// operator has revoked any of these devices since the token was issued. Ignored until the cluster
+        /// writes storage format 11.
+        #[prost(bool, tag = "7")]
+        pub token_names_no_device: bool,
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1073,6 +1078,10 @@ pub mod claim_response {
         /// With INVALID, for a claim with `tab_number`. A node of release 0.7.0 refuses it without a reason.
         #[prost(enumeration = "TabRefusal", tag = "14")]
         pub tab_refusal: i32,
+        /// With FENCED: this device is not revoked, but its token names no device, and another one is
+        /// revoked. Tell the device to get a new token, and to log in again.
+        #[prost(bool, tag = "15")]
+        pub is_other_device_revoked: bool,
     }
     /// Why a shared connection was refused.
     #[derive(
@@ -4287,6 +4296,10 @@ pub struct ShardMapResponse {
     /// The node was removed from the cluster. The map is the last one that it knew, without the node.
     #[prost(bool, tag = "9")]
     pub is_removed: bool,
+    /// The node is out of service, or has not begun to serve. An election does not set this. Always false
+    /// in `WatchShardMap`, and from a release before 0.9.0.
+    #[prost(bool, tag = "10")]
+    pub is_unavailable: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchShardMapRequest {}
@@ -10602,6 +10615,10 @@ pub mod revoke_response {
         /// times in whole seconds, wait for the next second before you issue a new token.
         #[prost(uint64, tag = "3")]
         pub revoked_at_ms: u64,
+        /// Tokens that name no device are refused for all devices of the user. False after the revocation of
+        /// a single device, until the cluster writes storage format 11.
+        #[prost(bool, tag = "4")]
+        pub covers_tokens_without_device: bool,
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -1,91 +1,29 @@
-//! Which cluster a client uses: a pure function of what its addresses have answered.
-//!
-//! - A starting client takes the cluster of most addresses that answer, and refuses a tie.
-//! - It changes its cluster only if no node of the old one answers, and an address that belonged to the
-//!   old one shows a new id, as after a restore.
-//! - A missing id matches any, and so do the ids of two cells of one system.
+//! What a client remembers of its addresses, and the cluster that it has chosen by the
+//! [rules](super::rules). It does no I/O, and reads no clock.
 
 #[cfg(test)]
 mod tests;
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use switchboard_api::v1::ShardMapResponse;
+use switchboard_engine::planted::PlantedBug;
+use tokio::time::Instant;
 
-/// The ids in a shard map. Nodes of release 0.7.0 send none.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ClusterIds {
-    cluster: String,
-    /// Empty unless the cluster is a cell.
-    system: String,
-}
+use super::{
+    answers::{AddressAnswer, ClusterIds, SurveyAnswers},
+    rules::{self, FirstChoice, SurveyFindings, list_clusters, rank_clusters},
+};
 
-impl ClusterIds {
-    fn from_map(map: &ShardMapResponse) -> Self {
-        Self { cluster: map.cluster_id.clone(), system: map.system_id.clone() }
-    }
+/// A client that changes its cluster forgets the addresses of the old one.
+const EARLIER_CLUSTERS_FORGOTTEN: PlantedBug = PlantedBug("earlier-clusters-forgotten");
 
-    fn is_missing(&self) -> bool {
-        self.cluster.is_empty()
-    }
-
-    fn matches(&self, other: &Self) -> bool {
-        let is_same_system = !self.system.is_empty() && self.system == other.system;
-        self.is_missing() || other.is_missing() || self.cluster == other.cluster || is_same_system
-    }
-}
-
-impl fmt::Display for ClusterIds {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "cluster {}", self.cluster.escape_debug())
-    }
-}
-
-/// What an address has answered to a request for the shard map.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum AddressAnswer {
-    Silent,
-    /// A node runs there, but takes no further connection.
-    Busy,
-    NoCluster,
-    Member(ClusterIds),
-    Removed(ClusterIds),
-}
-
-impl AddressAnswer {
-    pub(super) fn from_map(map: &ShardMapResponse) -> Self {
-        let ids = ClusterIds::from_map(map);
-        if map.is_removed {
-            Self::Removed(ids)
-        } else if map.shards == 0 && ids.is_missing() {
-            Self::NoCluster
-        } else {
-            Self::Member(ids)
-        }
-    }
-
-    fn ids(&self) -> Option<&ClusterIds> {
-        match self {
-            Self::Member(ids) | Self::Removed(ids) => Some(ids),
-            Self::Silent | Self::Busy | Self::NoCluster => None,
-        }
-    }
-
-    pub(super) fn has_cluster(&self) -> bool {
-        self.ids().is_some()
-    }
-
-    fn is_member_of(&self, cluster: &ClusterIds) -> bool {
-        matches!(self, Self::Member(ids) if ids.matches(cluster))
-    }
-}
-
-/// Answers by address.
-pub(super) type SurveyAnswers = BTreeMap<String, AddressAnswer>;
+/// Above this number of addresses, a client that changes its cluster forgets those of earlier ones.
+const REMEMBERED_ADDRESSES_MAX: usize = 1_024;
+/// How often a survey is repeated while an address is wrong.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
+/// How often a survey is repeated while the client's cluster does not serve, and another one answers.
+const OUTAGE_SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whether the client may call an address.
 #[derive(Debug, PartialEq, Eq)]
@@ -120,8 +58,13 @@ pub(crate) struct ClusterChoice {
     members: Vec<String>,
     /// `None` until the client has chosen.
     own: Option<ClusterIds>,
-    /// The addresses that have belonged to `own`, except those that it has given up.
-    own_addresses: BTreeSet<String>,
+    /// How often the client has left a cluster for another one.
+    changes: u64,
+    /// The addresses that have belonged to `own` or to an earlier choice, except those that the
+    /// cluster has given up.
+    remembered: BTreeSet<String>,
+    /// Since when each survey has found another cluster, and no member of `own` that serves.
+    unserved_since: Option<Instant>,
     /// Why the client has not chosen.
     tie: Option<String>,
     last_answers: SurveyAnswers,
@@ -143,7 +86,16 @@ impl ClusterChoice {
     }
 
     pub(super) fn list_addresses(&self) -> BTreeSet<String> {
-        self.seeds.iter().chain(&self.members).cloned().collect()
+        self.seeds.iter().chain(&self.members).chain(&self.remembered).cloned().collect()
+    }
+
+    /// False for an address that only an earlier cluster has named.
+    fn is_current(&self, address: &String) -> bool {
+        self.seeds.contains(address) || self.members.contains(address)
+    }
+
+    pub(super) fn count_changes(&self) -> u64 {
+        self.changes
     }
 
     /// With one address there is nothing to choose: the client uses whichever cluster is there.
@@ -160,9 +112,9 @@ impl ClusterChoice {
             self.own = answer.ids().cloned();
         }
         if matches!(answer, AddressAnswer::Removed(_)) {
-            self.own_addresses.remove(address);
+            self.remembered.remove(address);
         } else if self.own.as_ref().is_some_and(|own| answer.is_member_of(own)) {
-            self.own_addresses.insert(address.to_owned());
+            self.remembered.insert(address.to_owned());
         }
         self.last_answers.insert(address.to_owned(), answer);
     }
@@ -177,9 +129,9 @@ impl ClusterChoice {
             self.own = Some(ids);
         }
         for former in self.members.iter().filter(|address| !members.contains(address)) {
-            self.own_addresses.remove(former);
+            self.remembered.remove(former);
         }
-        self.own_addresses.extend(members.iter().cloned());
+        self.remembered.extend(members.iter().cloned());
         self.members = members;
         let addresses = self.list_addresses();
         self.last_answers.retain(|address, _| addresses.contains(address));
@@ -190,49 +142,52 @@ impl ClusterChoice {
         if self.own.is_some() {
             return;
         }
-        let ranking = rank_clusters(answers.iter());
-        if let Some(winner) = find_winner(&ranking, awaited) {
-            self.take_cluster(winner, answers);
-        } else if awaited == 0 {
-            self.tie = (!ranking.is_empty()).then(|| explain_tie(&ranking));
-            if ranking.is_empty() && answers.values().any(AddressAnswer::has_cluster) {
-                self.take_cluster(&ClusterIds::default(), answers);
-            }
+        match rules::choose_first(answers, awaited) {
+            FirstChoice::Cluster(ids) => self.take_cluster(ids, answers),
+            FirstChoice::Tie(explanation) => self.tie = Some(explanation),
+            FirstChoice::Nothing => self.tie = None,
+            FirstChoice::TooEarly => {}
         }
     }
 
-    /// Changes to the cluster that has replaced the client's, if `answers` of all addresses show one.
-    /// Returns the old and the new cluster.
-    pub(super) fn follow_replacement(
+    /// Takes the `answers` of a whole survey. Returns the old and the new cluster, if the client
+    /// changes.
+    pub(super) fn finish_survey(
         &mut self,
         answers: &SurveyAnswers,
+        asked_at: Instant,
     ) -> Option<(ClusterIds, ClusterIds)> {
         let old = self.own.clone()?;
-        for address in self.list_addresses() {
-            let answer = answers.get(&address)?;
-            let may_be_member = *answer == AddressAnswer::Busy && self.has_belonged(&address);
-            if may_be_member || answer.is_member_of(&old) {
-                return None;
-            }
+        let unserved_since = self.unserved_since.take().unwrap_or(asked_at);
+        // A shard map has named further members during the survey.
+        if self.list_addresses().iter().any(|address| !answers.contains_key(address)) {
+            return None;
         }
-        let heirs = answers.iter().filter(|(address, answer)| {
-            self.has_belonged(address) && matches!(answer, AddressAnswer::Member(_))
-        });
-        let ranking = rank_clusters(heirs);
-        let new = find_winner(&ranking, 0)?.clone();
-        self.take_cluster(&new, answers);
+        let findings =
+            SurveyFindings { own: &old, seeds: &self.seeds, remembered: &self.remembered, answers };
+        let Some(new) = findings.choose_successor(asked_at.duration_since(unserved_since)) else {
+            let has_rival = answers.keys().any(|address| self.is_foreign(address));
+            if has_rival && !findings.may_own_cluster_serve() {
+                self.unserved_since = Some(unserved_since);
+            }
+            return None;
+        };
+        self.changes += 1;
+        self.take_cluster(new.clone(), answers);
         Some((old, new))
     }
 
-    fn take_cluster(&mut self, ids: &ClusterIds, answers: &SurveyAnswers) {
-        let members = answers.iter().filter(|(_, answer)| answer.is_member_of(ids));
-        self.own_addresses = members.map(|(address, _)| address.clone()).collect();
-        self.own = Some(ids.clone());
+    fn take_cluster(&mut self, ids: ClusterIds, answers: &SurveyAnswers) {
+        // The next map lacks the old cluster's members, although that has not given them up.
+        self.remembered.extend(std::mem::take(&mut self.members));
+        let is_full = self.remembered.len() > REMEMBERED_ADDRESSES_MAX;
+        if is_full || EARLIER_CLUSTERS_FORGOTTEN.is_planted() {
+            self.remembered.clear();
+        }
+        let members = answers.iter().filter(|(_, answer)| answer.is_member_of(&ids));
+        self.remembered.extend(members.map(|(address, _)| address.clone()));
+        self.own = Some(ids);
         self.tie = None;
-    }
-
-    fn has_belonged(&self, address: &str) -> bool {
-        self.own_addresses.contains(address)
     }
 
     pub(super) fn judge(&self, address: &str) -> AddressVerdict {
@@ -243,7 +198,7 @@ impl ClusterChoice {
             (Some(_), None) => AddressVerdict::Undecided,
             (Some(ids), Some(own)) if !ids.matches(own) => AddressVerdict::Refused {
                 explanation: format!("it belongs to {ids}, but this client uses {own}"),
-                needs_survey: self.has_belonged(address),
+                needs_survey: self.remembered.contains(address),
             },
             _ => AddressVerdict::Usable,
         }
@@ -266,10 +221,35 @@ impl ClusterChoice {
         self.tie.is_some() || self.last_answers.keys().any(|address| self.is_skipped(address))
     }
 
+    /// True if an address that gets no calls could lead to a cluster that replaces the client's.
+    pub(super) fn may_have_successor(&self) -> bool {
+        self.has_wrong_address() || self.remembered.iter().any(|address| !self.is_current(address))
+    }
+
+    pub(super) fn survey_interval(&self) -> Duration {
+        if self.unserved_since.is_some() { OUTAGE_SURVEY_INTERVAL } else { SURVEY_INTERVAL }
+    }
+
+    /// True if a survey is due after each interval, even without a request.
+    pub(super) fn needs_regular_surveys(&self) -> bool {
+        self.has_wrong_address() || self.unserved_since.is_some()
+    }
+
+    /// If `map` is of a cluster that the client has left, returns the addresses of the present one.
+    pub(super) fn list_successor_addresses(&self, map: &ShardMapResponse) -> Vec<String> {
+        let ids = ClusterIds::from_map(map);
+        let Some(own) = self.own.as_ref().filter(|own| !own.matches(&ids)) else {
+            return Vec::new();
+        };
+        let members = self.last_answers.iter().filter(|(_, answer)| answer.is_member_of(own));
+        members.map(|(address, _)| address.clone()).collect()
+    }
+
     /// The text of the alarm `foreign_cluster`.
     pub(super) fn explain_foreign_addresses(&self) -> Option<String> {
         let Some(own) = &self.own else { return self.tie.clone() };
-        let foreign = self.last_answers.iter().filter(|(address, _)| self.is_foreign(address));
+        let current = self.last_answers.iter().filter(|(address, _)| self.is_current(address));
+        let foreign = current.filter(|(address, _)| self.is_foreign(address));
         let foreign = rank_clusters(foreign);
         (!foreign.is_empty()).then(|| {
             format!(
@@ -284,54 +264,13 @@ impl ClusterChoice {
         let mut report = AddressReport::default();
         for seed in self.seeds.iter().filter(|seed| !self.is_foreign(seed)) {
             match self.last_answers.get(seed) {
-                Some(AddressAnswer::Member(_)) => report.members.push(seed.clone()),
+                Some(AddressAnswer::Member(_) | AddressAnswer::Unavailable(_)) => {
+                    report.members.push(seed.clone());
+                }
                 Some(AddressAnswer::Removed(_)) => report.removed.push(seed.clone()),
                 _ => {}
             }
         }
         AddressReport { foreign_alarm: self.explain_foreign_addresses(), ..report }
     }
-}
-
-/// A cluster, and the addresses that have named it.
-struct ClusterVotes<'a> {
-    ids: &'a ClusterIds,
-    addresses: Vec<&'a str>,
-}
-
-/// The cluster with most addresses comes first. A missing id counts for no cluster.
-fn rank_clusters<'a>(
-    answers: impl Iterator<Item = (&'a String, &'a AddressAnswer)>,
-) -> Vec<ClusterVotes<'a>> {
-    let mut ranking: Vec<ClusterVotes<'a>> = Vec::new();
-    for (address, answer) in answers {
-        let Some(ids) = answer.ids().filter(|ids| !ids.is_missing()) else { continue };
-        match ranking.iter_mut().find(|votes| votes.ids.matches(ids)) {
-            Some(votes) => votes.addresses.push(address),
-            None => ranking.push(ClusterVotes { ids, addresses: vec![address] }),
-        }
-    }
-    ranking.sort_by_key(|votes| Reverse(votes.addresses.len()));
-    ranking
-}
-
-/// The cluster that stays ahead, whatever `awaited` further addresses answer.
-fn find_winner<'a>(ranking: &[ClusterVotes<'a>], awaited: usize) -> Option<&'a ClusterIds> {
-    let first = ranking.first()?;
-    let second_count = ranking.get(1).map_or(0, |second| second.addresses.len());
-    (first.addresses.len() > second_count + awaited).then_some(first.ids)
-}
-
-fn list_clusters(ranking: &[ClusterVotes<'_>]) -> String {
-    let describe = |it: &ClusterVotes<'_>| format!("{} at {}", it.ids, it.addresses.join(" and "));
-    Vec::from_iter(ranking.iter().map(describe)).join(", ")
-}
-
-fn explain_tie(ranking: &[ClusterVotes<'_>]) -> String {
-    format!(
-        "the store's addresses belong to {} separate clusters: {}. Give only the addresses of one \
-         cluster. Each node that was started with `--single` is a cluster of its own",
-        ranking.len(),
-        list_clusters(ranking)
-    )
 }

@@ -139,13 +139,18 @@ impl ShardMapWatcher {
     fn route_by(&mut self, map: &ShardMapResponse, source: &NodeClient) {
         let core = self.core.clone();
         let is_skipped = |address: &str| core.guard.is_skipped(address);
-        let mut routes = ShardRoutes::new(map, &core.seeds, is_skipped, |address| {
+        // After a change of the cluster, these addresses lead to its first map.
+        let mut entry_nodes = core.seeds.clone();
+        for address in core.guard.list_successor_addresses(map) {
+            entry_nodes.extend(self.find_or_add_node(&address));
+        }
+        let mut routes = ShardRoutes::new(map, &entry_nodes, is_skipped, |address| {
             self.find_or_add_node(address)
         });
         routes.avoid_for_unknown_leaders(map, source);
         self.nodes.retain(|address, _| {
             lists_address(map, address)
-                || core.seeds.iter().any(|seed| seed.health.address() == address)
+                || entry_nodes.iter().any(|node| node.health.address() == address)
         });
         for route in &map.other_cells {
             self.cells.add_to(&mut routes, route, &core);

@@ -59,6 +59,7 @@ impl ShardMap {
             nodes: node_infos(meta),
             format_active: meta.format(),
             placement,
+            is_unavailable: false,
         });
         if map.is_removed {
             map.nodes.retain(|node| node.node_id != self.replicas.node_id());

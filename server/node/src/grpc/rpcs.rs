@@ -26,7 +26,10 @@ rpc_table! {
 
     // Which node leads each shard.
     ClusterService::ShardMap for [Gateway, Chat, Application, Operator] {
-        serve: Ok(store.shard_map.current_shard_map()),
+        serve: Ok(v1::ShardMapResponse {
+            is_unavailable: store.health.explain_failed_check().is_some(),
+            ..store.shard_map.current_shard_map()
+        }),
     }
     ClusterService::WatchShardMap for [Gateway, Chat, Application, Operator] {
         serve: store.watches.clone().spawn_cluster_stream(async move |maps| {

@@ -1,6 +1,6 @@
-use AddressAnswer::{Busy, NoCluster, Removed, Silent};
+use AddressAnswer::{Busy, NoCluster, Removed, Silent, Unavailable};
 
-use super::*;
+use super::{rules::OUTAGE_PATIENCE, *};
 
 const ADDRESSES: [&str; 3] = ["a:1", "b:1", "c:1"];
 
@@ -26,12 +26,20 @@ fn name_answers(answers: impl IntoIterator<Item = AddressAnswer>) -> SurveyAnswe
 
 /// Returns the cluster that is chosen after a whole survey.
 fn survey(choice: &mut ClusterChoice, answers: [AddressAnswer; 3]) -> Option<String> {
+    survey_at(choice, answers, Instant::now())
+}
+
+fn survey_at(
+    choice: &mut ClusterChoice,
+    answers: [AddressAnswer; 3],
+    asked_at: Instant,
+) -> Option<String> {
     let answers = name_answers(answers);
     for (address, answer) in &answers {
         choice.record(address, answer.clone());
     }
     choice.choose_first(&answers, 0);
-    choice.follow_replacement(&answers);
+    choice.finish_survey(&answers, asked_at);
     choice.own.as_ref().map(|own| own.cluster.clone())
 }
 
@@ -100,7 +108,7 @@ fn a_client_learns_the_id_during_an_upgrade_and_keeps_it() {
 }
 
 #[test]
-fn a_foreign_address_is_named_and_never_taken() {
+fn a_foreign_address_is_named_and_not_taken_in_a_short_outage() {
     let mut choice = new_choice();
     survey(&mut choice, [member("x"), Silent, Silent]);
     assert_eq!(survey(&mut choice, [member("x"), member("y"), member("y")]).unwrap(), "x");
@@ -131,11 +139,51 @@ fn a_client_follows_a_restore_only_when_no_old_node_answers() {
 }
 
 #[test]
-fn old_nodes_that_return_after_a_restore_are_foreign() {
+fn a_client_returns_to_its_first_cluster_once_that_serves_and_the_second_is_gone() {
     let mut choice = new_choice();
     survey(&mut choice, [member("old"), member("old"), member("old")]);
+    follow(&mut choice, "old", &ADDRESSES);
     survey(&mut choice, [member("new"), Silent, Silent]);
-    assert_eq!(survey(&mut choice, [Silent, member("old"), member("old")]).unwrap(), "new");
+    follow(&mut choice, "new", &["a:1"]);
+    assert_eq!(survey(&mut choice, [member("new"), member("old"), member("old")]).unwrap(), "new");
+    assert_eq!(survey(&mut choice, [Silent, Unavailable(ids("old")), Silent]).unwrap(), "new");
+    assert_eq!(survey(&mut choice, [Silent, member("old"), member("old")]).unwrap(), "old");
+}
+
+#[test]
+fn a_client_returns_to_members_that_are_not_its_seeds() {
+    let mut choice = ClusterChoice::new(&["a:1".to_owned()]);
+    choice.record("a:1", member("old"));
+    follow(&mut choice, "old", &ADDRESSES);
+    survey(&mut choice, [member("new"), Silent, Silent]);
+    follow(&mut choice, "new", &["a:1"]);
+    assert!(choice.may_have_successor());
+    survey(&mut choice, [member("new"), member("old"), member("old")]);
+    assert_eq!(choice.explain_foreign_addresses(), None, "no setting names these addresses");
+    assert_eq!(survey(&mut choice, [Silent, member("old"), member("old")]).unwrap(), "old");
+    let last_map = ShardMapResponse { cluster_id: "new".to_owned(), ..Default::default() };
+    assert_eq!(choice.list_successor_addresses(&last_map), ["b:1", "c:1"]);
+}
+
+#[test]
+fn an_outage_counts_from_the_last_survey_that_found_service() {
+    let outage = || [Unavailable(ids("x")), member("y"), member("y")];
+    let start = Instant::now();
+    let mut choice = new_choice();
+    survey_at(&mut choice, [member("x"), Silent, Silent], start);
+    survey_at(&mut choice, outage(), start);
+    assert_eq!(choice.survey_interval(), OUTAGE_SURVEY_INTERVAL);
+    survey_at(&mut choice, [member("x"), member("y"), member("y")], start + OUTAGE_PATIENCE);
+    assert_eq!(choice.survey_interval(), SURVEY_INTERVAL);
+    assert_eq!(survey_at(&mut choice, outage(), start + 2 * OUTAGE_PATIENCE).unwrap(), "x");
+    assert_eq!(survey_at(&mut choice, outage(), start + 3 * OUTAGE_PATIENCE).unwrap(), "y");
+}
+
+#[test]
+fn an_outage_without_another_cluster_causes_no_surveys() {
+    let mut choice = new_choice();
+    survey(&mut choice, [Unavailable(ids("x")), Silent, Silent]);
+    assert!(!choice.needs_regular_surveys() && !choice.may_have_successor());
 }
 
 #[test]

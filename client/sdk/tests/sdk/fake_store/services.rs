@@ -465,5 +465,6 @@ fn shard_map_of(shared: &StoreState) -> ShardMapResponse {
         cluster_id: shared.cluster_id.lock().clone(),
         system_id: String::new(),
         is_removed: shared.is_removed.load(Ordering::Relaxed),
+        is_unavailable: false,
     }
 }
