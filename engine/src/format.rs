@@ -24,11 +24,13 @@
 //! | 9 | messages for one device, lasting revocations, `RequireFormat` |
 //! | 10 | `Marked`, `CancelClaim`, `ClaimShared` |
 //! | | revocations without a limit, flags of revoked sessions, `RevokeRemovedDevice` |
+//! | 11 | `ClaimWithUserToken`, `ClaimSharedWithUserToken`, revocations that a removal does not replace |
+//! | 11 | `StepEffects` above 1.75 MiB |
 
 /// The oldest format that this build reads.
 pub const FORMAT_OLDEST: u32 = 1;
 /// The newest format that this build reads.
-pub const FORMAT_NEWEST: u32 = 10;
+pub const FORMAT_NEWEST: u32 = 11;
 /// The first format with push tokens of more than 512 bytes and with `ForgetPushToken`.
 pub const FORMAT_PUSH_TOKENS: u32 = 2;
 /// The first format in which receipts have the same limits as content. In earlier formats, the
@@ -95,6 +97,10 @@ pub const FORMAT_CALL_MARKS: u32 = 10;
 pub(crate) const FORMAT_TABS: u32 = 10;
 /// The first format without [`REVOCATIONS_MAX`](crate::limits::REVOCATIONS_MAX).
 pub(crate) const FORMAT_UNLIMITED_REVOCATIONS: u32 = 10;
+/// The first format in which [`StepEffects`](crate::StepEffects) may be longer than other commands.
+pub(crate) const FORMAT_LARGE_STEPS: u32 = 11;
+/// The first format in which a claim can say that its token names no device.
+pub(crate) const FORMAT_USER_TOKENS: u32 = 11;
 /// The first format in which body files are compressed.
 pub(crate) const FORMAT_COMPRESSED_BODIES: u32 = 3;
 /// The first format with `AddApiKey` and `RemoveApiKey`.
@@ -137,10 +143,12 @@ pub enum FormatFeature {
     LongKeys,
     SortedSets,
     Steps,
+    LargeSteps,
     Intent,
     CallMarks,
     Tabs,
     UnlimitedRevocations,
+    UserTokens,
 }
 
 impl FormatFeature {
@@ -169,10 +177,12 @@ impl FormatFeature {
             Self::LongKeys => FORMAT_LONG_KEYS,
             Self::SortedSets => FORMAT_SORTED_SETS,
             Self::Steps => FORMAT_STEPS,
+            Self::LargeSteps => FORMAT_LARGE_STEPS,
             Self::Intent => FORMAT_INTENT,
             Self::CallMarks => FORMAT_CALL_MARKS,
             Self::Tabs => FORMAT_TABS,
             Self::UnlimitedRevocations => FORMAT_UNLIMITED_REVOCATIONS,
+            Self::UserTokens => FORMAT_USER_TOKENS,
         }
     }
 

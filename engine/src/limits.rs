@@ -56,6 +56,9 @@ pub const ENTRY_HEAD_BYTES: usize = 1 + 8 + 2;
 pub const ENTRY_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum length of an entry whose only command writes a long value or batch.
 pub const LONG_ENTRY_BYTES_MAX: usize = 1_792 * 1024;
+/// Maximum length of an entry whose only command has the effects of a large step, from format 11 on.
+#[doc(hidden)]
+pub const STEP_ENTRY_BYTES_MAX: usize = 7_424 * 1024;
 /// Maximum number of individual seqs in an ack.
 pub const ACK_SEQS_MAX: usize = 1_024;
 
@@ -308,7 +311,7 @@ pub const STORE_CHECKPOINT_BYTES: u64 = 64 * 1024 * 1024;
 
 /// How often a store checks its files, and decides whether a compaction is due.
 pub const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
-/// Time from the opening of a store to its first compaction. No file says when the last one was.
+/// Time from the opening of a store to its first compaction in the background.
 pub const COMPACTION_AFTER_OPEN: Duration = Duration::from_secs(10 * 60);
 /// Longest time between two compactions of a store that changes. It is half of the 24 hours within
 /// which deleted data leaves all files, so that a slow compaction keeps that promise too.
@@ -415,7 +418,8 @@ const _: () = {
     assert!(SHORT_PUSH_TOKEN_BYTES_MAX < PUSH_TOKEN_BYTES_MAX);
     // A queued message has 32 bits each for its ttl and its offset in an entry.
     assert!(TTL_MS_MAX <= u32::MAX as u64);
-    assert!(LONG_ENTRY_BYTES_MAX <= u32::MAX as usize);
+    assert!(LONG_ENTRY_BYTES_MAX <= STEP_ENTRY_BYTES_MAX);
+    assert!(STEP_ENTRY_BYTES_MAX <= u32::MAX as usize);
     // A record has 24 bits for the length.
     assert!(FIELDS_BYTES_MAX < 1 << 24 && 2 * FIELDS_BYTES_MAX <= SECTION_BYTES_MAX);
     assert!(TTL_MS_MAX < DEVICE_IDLE_MS);

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use switchboard_engine::limits::LONG_ENTRY_BYTES_MAX;
 pub use switchboard_engine::limits::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX, SHARDS_MAX};
+use switchboard_engine::limits::{LONG_ENTRY_BYTES_MAX, STEP_ENTRY_BYTES_MAX};
 
 #[allow(deprecated)]
 pub use crate::deprecated::limits::*;
@@ -66,6 +66,16 @@ pub const LEASE_RETRY_PAUSE: Duration = Duration::from_millis(2);
 /// `ProposeError::OutcomeUnknown`. This happens if the disks of the quorum hang; a leader that is
 /// cut off gives up earlier. Callers' own timeouts are longer, so the error reaches them.
 pub const COMMIT_WAIT_MAX: Duration = Duration::from_secs(5);
+/// A large step gets time for this rate. Two followers that share a link of 10 Mbit/s are faster.
+const LARGE_STEP_BYTES_PER_SECOND: u64 = 512 << 10;
+
+/// How much longer than other entries a step of this size may take to reach the other nodes.
+#[must_use]
+pub const fn extra_transfer_time(bytes: usize) -> Duration {
+    let extra_bytes = bytes.saturating_sub(LONG_ENTRY_BYTES_MAX) as u64;
+    Duration::from_millis(extra_bytes.saturating_mul(1_000) / LARGE_STEP_BYTES_PER_SECOND)
+}
+
 /// The shortest wait for a commit that can count as a stall.
 pub(crate) const COMMIT_STALL_MIN: Duration = Duration::from_millis(250);
 /// While the outcome of the entry in flight is unknown, the writer fails all queued proposals at
@@ -81,9 +91,9 @@ pub const ENTRY_BYTES_SLOW: usize = 128 << 10;
 
 // Replication
 
-/// Bytes of entries in one append to a follower.
+/// Bytes of entries in one append to a follower. A longer entry is sent alone.
 pub const APPEND_BYTES_MAX: usize = 2 << 20;
-/// Bytes of entries that are read from the log at once to be applied.
+/// Bytes of entries that are read from the log at once to be applied. A longer entry is read alone.
 pub const APPLY_READ_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of entries in one append. `APPEND_BYTES_MAX` is reached first, except for tiny
 /// entries.
@@ -125,7 +135,7 @@ pub const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(500);
 /// purge the log.
 pub const CHECKPOINT_NOTE_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// Minimum size of a log segment. An entry may fill at most a quarter of a segment.
+/// Minimum size of a log segment. The log refuses full entries with smaller ones.
 pub const SEGMENT_BYTES_MIN: u64 = 4 << 20;
 /// How often the free space of the disk is measured. The log's reserve must be larger than what the
 /// fastest disk can write within this interval.
@@ -211,9 +221,7 @@ pub const BALANCE_ENTRIES_BEHIND_MAX: u64 = 4;
 
 const _: () = assert!(ENTRY_BYTES_SLOW < ENTRY_BYTES_MAX);
 const _: () = assert!(SLOW_COMMIT.as_millis() < COMMIT_WAIT_MAX.as_millis());
-const _: () = assert!(APPEND_BYTES_MAX >= LONG_ENTRY_BYTES_MAX, "an append can hold one entry");
-const _: () = assert!(APPLY_READ_BYTES_MAX >= LONG_ENTRY_BYTES_MAX, "a read can hold one entry");
-const _: () = assert!(WAITING_BYTES_MAX >= LONG_ENTRY_BYTES_MAX, "the queue can fill an entry");
+const _: () = assert!(WAITING_BYTES_MAX >= STEP_ENTRY_BYTES_MAX, "the queue can fill an entry");
 const _: () = assert!(LOG_BYTES_MAX >= CHECKPOINT_BYTES, "the log can hold one group's entries");
 const _: () = assert!(CLOCK_ANSWER_WAIT_MAX.as_millis() as u64 / 2 < CLOCK_JUMP_MAX_MS);
 // All clock readings from before a leap have expired by the time log time follows the leap.
@@ -223,8 +231,11 @@ const _: () = assert!(SEGMENT_BYTES_MIN as usize >= 4 * ENTRY_BYTES_MAX);
 
 // The executor of steps
 
-/// Maximum length of the reads and writes of one step in the log: the longest value, and some more.
-pub const STEP_BYTES_MAX: usize = 1_600 << 10;
+/// Maximum length of the reads and writes of one step in the log.
+pub const STEP_BYTES_MAX: usize = 7 << 20;
+/// The same before format 11: the longest value, and some more. A
+/// [`StepBatch`](crate::executor::StepBatch) has to keep to this limit itself.
+pub const SHORT_STEP_BYTES_MAX: usize = 1_600 << 10;
 /// Maximum length of the reply to one step. A message between nodes has to carry it.
 pub const STEP_REPLY_BYTES_MAX: usize = 12 << 20;
 /// An answer that has taken this long takes no further reply, so that a pipeline of long scripts
@@ -250,7 +261,8 @@ pub(crate) const STORED_REPLY_BYTES_MAX: usize = 64 << 10;
 pub(crate) const REPLY_RUN_BYTES: usize = 3 << 10;
 
 const _: () = assert!(MICRO_CLOCK_LEAD_MS_MAX > TIME_HOLD_MS_MAX + 2 * CLOCK_JUMP_MAX_MS);
-const _: () = assert!(
-    STEP_BYTES_MAX + 2 * ROUND_STORED_REPLY_BYTES_MAX + STORED_REPLY_BYTES_MAX
-        < LONG_ENTRY_BYTES_MAX
-);
+const _: () = {
+    let stored_reply_bytes = 2 * ROUND_STORED_REPLY_BYTES_MAX + STORED_REPLY_BYTES_MAX;
+    assert!(STEP_BYTES_MAX + stored_reply_bytes < STEP_ENTRY_BYTES_MAX);
+    assert!(SHORT_STEP_BYTES_MAX + stored_reply_bytes < LONG_ENTRY_BYTES_MAX);
+};

@@ -15,7 +15,7 @@ use thiserror::Error;
 use super::{Command, RecordRef};
 use crate::{
     codec::{ByteReader, DecodeError},
-    limits::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX, ENTRY_HEAD_BYTES, LONG_ENTRY_BYTES_MAX},
+    limits::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX, ENTRY_HEAD_BYTES, STEP_ENTRY_BYTES_MAX},
     redacted::redacted_debug,
     reply::CommandStatus,
 };
@@ -81,7 +81,7 @@ impl EntryBuilder {
         }
         let len_before = self.bytes.len();
         command.encode(&mut self.bytes);
-        if self.bytes.len() > if self.count == 0 { LONG_ENTRY_BYTES_MAX } else { ENTRY_BYTES_MAX } {
+        if self.bytes.len() > if self.count == 0 { STEP_ENTRY_BYTES_MAX } else { ENTRY_BYTES_MAX } {
             self.bytes.truncate(len_before);
             return Err(PushError::Full);
         }

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     codec::{ByteReader, DecodeError, put_count},
-    limits::{ENTRY_HEAD_BYTES, LONG_ENTRY_BYTES_MAX},
+    limits::{ENTRY_HEAD_BYTES, STEP_ENTRY_BYTES_MAX},
     redacted::redacted_debug,
     reply::CommandStatus,
     value::ValueKey,
@@ -78,7 +78,7 @@ impl StepEffects {
             }
             write.check()?;
         }
-        let fits = ENTRY_HEAD_BYTES + self.encoded_len() < LONG_ENTRY_BYTES_MAX;
+        let fits = ENTRY_HEAD_BYTES + self.encoded_len() < STEP_ENTRY_BYTES_MAX;
         if fits { Ok(()) } else { Err(CommandStatus::TooLarge) }
     }
 

@@ -174,7 +174,7 @@ fn push_in_frames(
     let mut frame = Vec::new();
     let mut bytes = 0;
     for record in records {
-        if bytes + record.encoded_len() > records_bytes_max {
+        if bytes > 0 && bytes + record.encoded_len() > records_bytes_max {
             let records = std::mem::take(&mut frame);
             queue.push(QueuedAppend { records, callback: None, is_flush: false });
             bytes = 0;

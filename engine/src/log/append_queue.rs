@@ -126,13 +126,19 @@ impl AppendQueue {
         self.lazy_records.remove(&group);
     }
 
-    /// Takes the appends that fit into a frame of at most `bytes_max`. Lazy records are added only
-    /// if no append is left in the queue, because a lazy record may refer to an entry that is still
-    /// queued.
-    pub(super) fn take_batch(&mut self, bytes_max: u64) -> NextBatch {
+    /// The size of a frame with only the first append, or 0 if the queue is empty.
+    pub(super) fn first_frame_bytes(&self) -> u64 {
+        self.appends.front().map_or(0, |append| frame_bytes(append.encoded_len()))
+    }
+
+    /// Takes the appends that fit into a frame of at most `usual_bytes_max`, or a longer one alone.
+    /// The frame must fit into the `bytes_left` of its segment. Lazy records are added only if no
+    /// append is left in the queue, because a lazy record may refer to an entry that is still queued.
+    pub(super) fn take_batch(&mut self, usual_bytes_max: u64, bytes_left: u64) -> NextBatch {
         if self.appends.is_empty() {
             return NextBatch::Empty;
         }
+        let bytes_max = usual_bytes_max.max(self.first_frame_bytes()).min(bytes_left);
         let mut batch = Vec::new();
         let mut bytes = 0;
         while let Some(append) = self.appends.front() {

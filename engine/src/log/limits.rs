@@ -1,13 +1,13 @@
 //! The bounds of the log, and the relations between them.
 
-use crate::limits::{ENTRY_BYTES_MAX, LONG_ENTRY_BYTES_MAX};
+use crate::limits::{ENTRY_BYTES_MAX, LONG_ENTRY_BYTES_MAX, STEP_ENTRY_BYTES_MAX};
 
 /// Frames start and end at multiples of this size, so that no block contains parts of two frames. A
 /// new frame therefore never rewrites a synced block.
 pub const BLOCK_BYTES: u64 = 4096;
 /// Default size of a segment.
 pub const SEGMENT_BYTES: u64 = 64 * 1024 * 1024;
-/// The first segments of an embedded store. The largest entry fits into one.
+/// The first segments of an embedded store. The largest entry of a store fits into one.
 pub(super) const FIRST_SEGMENT_BYTES: u64 = 2 * 1024 * 1024;
 /// Smallest segment that the options accept, for tests.
 pub const SEGMENT_BYTES_MIN: u64 = 32 * 1024;
@@ -16,7 +16,7 @@ pub const SEGMENT_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// Largest frame, and so the largest single write. At most half a segment.
 pub const FRAME_BYTES_MAX: u64 = 8 * 1024 * 1024;
 /// Largest payload of a record. In segments below 4 MiB, at most a quarter of a segment.
-pub const PAYLOAD_BYTES_MAX: usize = LONG_ENTRY_BYTES_MAX;
+pub const PAYLOAD_BYTES_MAX: usize = STEP_ENTRY_BYTES_MAX;
 /// Largest vote.
 pub const VOTE_BYTES_MAX: usize = 256;
 /// Maximum number of groups in a log. With small segments, the maximum is lower, see `groups_max`.
@@ -100,12 +100,11 @@ const _: () = {
     assert!(VOTE_BYTES_MAX <= u16::MAX as usize);
     // A header with all groups takes at most a quarter of a default segment.
     assert!((GROUPS_MAX * GROUP_STATE_BYTES_MAX) as u64 + BLOCK_BYTES <= SEGMENT_BYTES / 4);
-    assert!(PAYLOAD_BYTES_MAX as u64 + 4 * BLOCK_BYTES <= FIRST_SEGMENT_BYTES);
-    assert!(PAYLOAD_BYTES_MAX as u64 + BLOCK_BYTES <= frame_bytes_max(4 * ENTRY_BYTES_MAX as u64));
+    assert!(LONG_ENTRY_BYTES_MAX as u64 + 4 * BLOCK_BYTES <= FIRST_SEGMENT_BYTES);
     assert!(FILL_BYTES as u64 <= SEGMENT_BYTES);
 };
 
-/// Largest frame in segments of `segment_bytes`.
+/// Largest frame in segments of `segment_bytes`. A longer record gets a frame of its own.
 pub(super) const fn frame_bytes_max(segment_bytes: u64) -> u64 {
     let half = segment_bytes / 2 / BLOCK_BYTES * BLOCK_BYTES;
     if half < FRAME_BYTES_MAX { half } else { FRAME_BYTES_MAX }

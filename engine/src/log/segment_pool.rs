@@ -95,6 +95,9 @@ pub(super) struct SegmentPool {
     pub(super) sizes: RangeInclusive<u64>,
     /// The size of the next new segment.
     next_bytes: AtomicU64,
+    /// Above 0 if the writer waits with a long frame. The next segment then has at least this size,
+    /// even beyond `sizes`.
+    next_bytes_min: AtomicU64,
     /// Bytes that must stay free on the disk after a new segment was made.
     reserved_bytes: u64,
     pub(super) mark: NewestMarkFile,
@@ -124,6 +127,7 @@ impl SegmentPool {
             files,
             dir: dir.to_path_buf(),
             next_bytes: (*sizes.start()).into(),
+            next_bytes_min: AtomicU64::new(0),
             sizes,
             reserved_bytes,
             budget,
@@ -143,6 +147,11 @@ impl SegmentPool {
     pub(super) fn set_next_bytes(&self, bytes: u64) {
         let bytes = bytes.clamp(*self.sizes.start(), *self.sizes.end());
         self.next_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Call this before [`Self::request`].
+    pub(super) fn set_next_bytes_min(&self, bytes: u64) {
+        self.next_bytes_min.store(bytes, Ordering::Relaxed);
     }
 
     /// The writer calls this after each frame. It tells the pool that the log is in use, and how full the
@@ -379,14 +388,18 @@ impl SegmentPool {
             let file = SegmentFile::new(&self.dir, sequence, old.handle, old.bytes);
             Ok(RenamedFile { file, previous })
         };
-        let bytes = self.next_bytes();
+        let bytes_min = self.next_bytes_min.load(Ordering::Relaxed);
+        let bytes = self.next_bytes().max(bytes_min);
+        // A long frame blocks the queue, and with it the purges that would free space.
+        let reserved = if bytes_min > 0 { 0 } else { reserved };
         let has_room = || -> Result<bool, FileError> {
             let free = self.files.space_free(&self.dir);
             let free = free.map_err(|e| FileError::new("stat", &self.dir, e))?;
             Ok(free >= bytes.saturating_add(reserved))
         };
         while let Some(unused) = self.take_unused() {
-            if unused.bytes == bytes || (self.sizes.contains(&unused.bytes) && !has_room()?) {
+            let is_usable = self.sizes.contains(&unused.bytes) && unused.bytes >= bytes_min;
+            if unused.bytes == bytes || (is_usable && !has_room()?) {
                 let previous = Some(unused.sequence);
                 match rename(unused, previous) {
                     // Another program has removed the file, which held nothing.

@@ -100,13 +100,13 @@ impl FrameWriter {
     /// Writes one frame of queued appends.
     pub(super) fn step(&mut self, shared: &LogShared) -> LogStep {
         loop {
-            let bytes_max = frame_bytes_max(shared.options.segment_bytes).min(self.bytes_left());
+            let usual_bytes_max = frame_bytes_max(shared.options.segment_bytes);
             let batch = {
                 let mut queue = shared.queue.lock();
                 if queue.closed.is_some() {
                     return LogStep::Closed;
                 }
-                queue.take_batch(bytes_max)
+                queue.take_batch(usual_bytes_max, self.bytes_left())
             };
             match batch {
                 NextBatch::Empty => return LogStep::Idle,
@@ -315,6 +315,7 @@ impl FrameWriter {
             NextSegment::Ready(file) => {
                 self.start_segment(shared, file)?;
                 self.retire_segments(shared);
+                self.make_room_for_long_frame(shared);
                 shared.request_segment(self.sequence().saturating_add(1));
                 Ok(true)
             }
@@ -324,6 +325,14 @@ impl FrameWriter {
             }
             NextSegment::Failed(error) => Err(error),
         }
+    }
+
+    /// If the next frame is too long even for the segment that has just begun, the following segment
+    /// is made for it. Half of that segment is left for its header and for later frames.
+    fn make_room_for_long_frame(&self, shared: &LogShared) {
+        let frame_bytes = shared.queue.lock().first_frame_bytes();
+        let bytes_min = if frame_bytes > self.bytes_left() { 2 * frame_bytes } else { 0 };
+        shared.segment_pool.set_next_bytes_min(bytes_min);
     }
 
     /// Writes the header of a new segment, which states where the active segment ends. Then seals

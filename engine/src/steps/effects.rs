@@ -96,6 +96,12 @@ impl PendingEffects {
         self.encoded_len
     }
 
+    /// The number of different keys that a step has read or written.
+    #[must_use]
+    pub fn key_count(&self) -> usize {
+        self.places.len()
+    }
+
     /// In bytes. It is exact only with [`StepContext::counts_memory`](super::StepContext).
     #[must_use]
     pub fn memory_growth(&self) -> i64 {

@@ -1,7 +1,7 @@
 //! What callers share with the writer of a group: the queue of proposals, and the entry in flight.
 //!
 //! Invariants:
-//! - No caller waits for a commit longer than `COMMIT_WAIT_MAX`.
+//! - No caller waits for a commit longer than `COMMIT_WAIT_MAX`, and the time for a large step.
 //! - If a new leader refuses an entry because its lease is not confirmed yet, the proposer retries
 //!   with the same bytes. There are no other retries.
 //! - A leader that is cut off submits nothing. The outcome of its entry in flight is unknown, and
@@ -307,7 +307,10 @@ impl Proposer {
         entry: FilledEntry,
     ) -> Result<(), EntryFailure> {
         let started = Instant::now();
-        *self.submitted_at.lock() = Some(started);
+        let transfer_time = limits::extra_transfer_time(entry.bytes.len());
+        // The time for a large step does not count as a stall.
+        *self.submitted_at.lock() = Some(started + transfer_time);
+        let wait_max = limits::COMMIT_WAIT_MAX + transfer_time;
         // Both `apply` and this function may report an outcome. The first report takes the parts, so
         // each caller gets only one.
         let parts = Arc::new(Mutex::new(entry.parts));
@@ -327,7 +330,7 @@ impl Proposer {
             let mut committed = sink.submit(entry.bytes.clone(), Box::new(report.clone())).await;
             let commit = tokio::select! {
                 biased;
-                commit = timeout(limits::COMMIT_WAIT_MAX, &mut committed) => commit.ok(),
+                commit = timeout(wait_max, &mut committed) => commit.ok(),
                 () = sink.cut_off().wait() => None,
             };
             match commit {

@@ -43,8 +43,8 @@ pub(crate) fn splitting_first() -> Status {
 
 pub(crate) fn needs_split() -> Status {
     let message = "this move first splits the cluster into 16 shards, which cannot be merged again. \
-                   Scripts and transactions of Redis clients are then atomic only on keys with a \
-                   common {tag}";
+                   Redis transactions on keys without a common {tag} will then run in parts, so they \
+                   will not be atomic, and scripts on such keys will be refused";
     placement_refused(reasons::NEEDS_SPLIT, message.to_owned())
 }
 

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use switchboard_api::limits;
 pub use switchboard_engine::limits::MEMORY_FULL_PERCENT;
+use switchboard_engine::limits::STEP_ENTRY_BYTES_MAX;
 pub use switchboard_raft::limits::REPLICAS_PER_SHARD;
+use switchboard_raft::limits::SHORT_STEP_BYTES_MAX;
 
 // Calls
 
@@ -143,8 +145,12 @@ pub const SNAPSHOT_CHUNKS_AHEAD_MAX: usize = 4;
 /// same disk and network.
 pub const SNAPSHOT_BYTES_PER_S: u64 = 64 << 20;
 
-// A message may exceed `PEER_MESSAGE_BYTES` by the size of its last call, which is an append or a
-// request.
+// A message may exceed `PEER_MESSAGE_BYTES` by the size of its last call, which is an append, a step
+// with the sources of its scripts, or a request.
+const _: () = assert!(
+    PEER_MESSAGE_BYTES + STEP_ENTRY_BYTES_MAX + SHORT_STEP_BYTES_MAX
+        < limits::GRPC_MESSAGE_BYTES_MAX
+);
 const _: () =
     assert!(PEER_MESSAGE_BYTES + 2 * limits::REQUEST_BYTES_MAX < limits::GRPC_MESSAGE_BYTES_MAX);
 const _: () = assert!(BUDGET_WAIT_MAX.as_millis() < FORWARD_TIMEOUT.as_millis());

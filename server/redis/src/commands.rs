@@ -22,7 +22,7 @@ use std::{
 };
 
 use CommandHandler::{Connection, Database, Keyless, Listening, Queued, Read, Transaction, Write};
-use KeyArguments::{All, First, Joint, JointPairs, Listed, NoKey, Pairs, Two};
+use KeyArguments::{All, First, Joint, JointPairs, Listed, NoKey, Pairs, Second, Two};
 use bytes::Bytes;
 use switchboard_api::limits::{ITEMS_PER_BATCH_MAX, VALUE_BYTES_MAX};
 use switchboard_engine::{
@@ -67,7 +67,7 @@ enum CommandHandler {
     Write(DataHandler),
     /// It is no step of its own, and has a second form for scripts.
     Keyless(SessionHandler, DataHandler),
-    /// It uses a whole database, so it divides a transaction.
+    /// It uses a whole database, so it cannot be part of a step.
     Database(SessionHandler),
     /// A transaction may contain it.
     Queued(SessionHandler),
@@ -211,7 +211,7 @@ const COMMANDS: &[RespCommand] = &[
     ("config", -2, NoKey, Queued(|s, a| info::configure(&mut s.plan, a))),
     ("command", -1, NoKey, Queued(|s, a| describe_commands(&mut s.plan, a))),
     ("slowlog", -2, NoKey, Queued(diagnosis::answer_slowlog)),
-    ("memory", -2, NoKey, Keyless(|s, a| diagnosis::measure_key(&mut s.plan, a), diagnosis::measure_key_from_script)),
+    ("memory", -2, Second, Read(diagnosis::measure_key)),
     ("reset", 1, NoKey, Transaction(|s, _| s.reset())),
     ("quit", -1, NoKey, Transaction(|s, _| s.quit())),
 ];
@@ -249,9 +249,18 @@ pub(crate) fn name_of(id: CommandId) -> &'static str {
     COMMANDS[id].0
 }
 
+/// True if a transaction has a command on a whole database, and a second command on data.
+fn would_divide_transaction(ids: &[CommandId]) -> bool {
+    let uses_database = |id: &CommandId| matches!(COMMANDS[*id], (.., Database(_)));
+    let uses_data = |id: &&CommandId| {
+        matches!(COMMANDS[**id], (.., Read(_) | Write(_) | Database(_)) | ("eval" | "evalsha", ..))
+    };
+    ids.iter().any(uses_database) && ids.iter().filter(uses_data).count() > 1
+}
+
 fn find_full_id(id: CommandId, words: &[Bytes]) -> FullCommandId {
     let subcommand = match (&COMMANDS[id], words) {
-        ((name, _, NoKey, _), [_, word, ..]) => {
+        ((name, _, NoKey | Second, _), [_, word, ..]) => {
             list_subcommands(name).iter().position(|it| word.eq_ignore_ascii_case(it.as_bytes()))
         }
         _ => None,
@@ -297,7 +306,7 @@ pub(crate) fn locate_keys(words: &[Bytes]) -> KeyPositions {
             let count = parse_number(&words[2]).ok().and_then(|it| usize::try_from(it).ok());
             3..3 + count.filter(|count| *count <= words.len() - 3).unwrap_or(0)
         }
-        NoKey => 0..0,
+        NoKey | Second => 0..0,
         First => 1..2,
         Two | All | Listed | Joint | Pairs | JointPairs => 1..words.len(),
     };
@@ -482,7 +491,7 @@ fn describe_commands(plan: &mut CommandPlan, mut arguments: &[Bytes]) -> RespRes
 /// Name, arity, flags, first key, last key, step between keys, and four lists that are empty here.
 fn describe((name, arity, keys, _): &RespCommand) -> RespReply {
     let places = match keys {
-        NoKey => [0, 0, 0],
+        NoKey | Second => [0, 0, 0],
         First => [1, 1, 1],
         Two => [1, 2, 1],
         All | Listed | Joint => [1, -1, 1],

@@ -2,7 +2,8 @@
 //!
 //! That concerns steps across shards, steps that are too large for one entry, and leaders without an
 //! executor: before `cluster upgrade`, and inside a program. A step is divided if it allows that, and
-//! its parts get another chance at the executors.
+//! its parts get another chance at the executors. A write within one shard or hash tag does not allow
+//! it: such a step runs on a draft if it uses one key, and is otherwise refused.
 
 mod draft;
 mod memory;
@@ -34,8 +35,12 @@ use crate::{
 const ARRAY_HEAD_BYTES_MAX: usize = 16;
 
 /// Joins only equal keys.
-const KEY_BY_KEY: KeyPlacement =
-    KeyPlacement { shards: 0, routing: KeyRouting::WholeKey, has_executors: false };
+const KEY_BY_KEY: KeyPlacement = KeyPlacement {
+    shards: 0,
+    routing: KeyRouting::WholeKey,
+    has_executors: false,
+    has_large_steps: false,
+};
 
 /// Without an `account`, the replies take no room: the caller has to bound them.
 pub(crate) fn open_pipeline(
@@ -97,7 +102,15 @@ fn run_first(
 }
 
 async fn run_one(server: &Arc<RespServer>, step: &Arc<RespStep>) -> RespResult<Bytes> {
+    let placement = server.store.values.key_placement();
     match &**step {
+        RespStep::Transaction(transaction)
+            if transaction.watched.is_empty()
+                && transaction.calls.iter().any(|call| call.to_publication().is_some()) =>
+        {
+            Ok(run_then_publish(server, transaction).await)
+        }
+        _ if must_be_atomic(step, placement) => draft::run(server, step).await,
         RespStep::Single(
             call @ StepCall { target: CallTarget::Command(command, arguments), .. },
         ) if call.is_divisible() && !KEY_BY_KEY.can_join(call.keys()) => {
@@ -111,10 +124,6 @@ async fn run_one(server: &Arc<RespServer>, step: &Arc<RespStep>) -> RespResult<B
             Ok(run_key_by_key(server, call, *command, arguments).await)
         }
         RespStep::Transaction(transaction) if transaction.watched.is_empty() => {
-            if transaction.calls.iter().any(|call| call.to_publication().is_some()) {
-                return Ok(run_then_publish(server, transaction).await);
-            }
-            let placement = server.store.values.key_placement();
             let placement = if placement.can_join(step.keys()) { KEY_BY_KEY } else { placement };
             let parts = Vec::from_iter(
                 transaction.calls.chunk_by(|one, next| are_joined(one, next, placement)),
@@ -127,6 +136,20 @@ async fn run_one(server: &Arc<RespServer>, step: &Arc<RespStep>) -> RespResult<B
         }
         _ => draft::run(server, step).await,
     }
+}
+
+/// True for a write within one shard or hash tag. A step that only deletes may still run in parts:
+/// libraries clear caches that way, with any number of keys.
+fn must_be_atomic(step: &RespStep, placement: KeyPlacement) -> bool {
+    let calls = step.calls();
+    // A script without keys may use a key of any shard.
+    let has_unknown_keys =
+        placement.shards > 1 && calls.iter().any(|it| it.keys().next().is_none());
+    placement.has_large_steps
+        && step.may_write()
+        && !calls.iter().all(StepCall::is_deletion)
+        && !has_unknown_keys
+        && placement.can_join(step.keys())
 }
 
 /// A publication neither divides its transaction, nor leaves before the writes.

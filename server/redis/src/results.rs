@@ -6,8 +6,12 @@ use switchboard_engine::{
     ValueOperation, ValueOutcome, ValueReply,
 };
 use switchboard_node::{KeyPlacement, ValueCallError, ValueResult, ValueView};
+use switchboard_raft::limits::STEP_REPLY_BYTES_MAX;
 
-use crate::{RespError, RespReply};
+use crate::{
+    RespError, RespReply,
+    limits::{RESP_STEP_KEYS_MAX, RESP_STEP_READ_BYTES_MAX},
+};
 
 pub(crate) type RespResult<T = RespReply> = Result<T, RespError>;
 
@@ -18,6 +22,10 @@ pub(crate) const CONTENDED: RespError =
 pub(crate) const WHOLE_DATABASE: RespError = RespError::fixed(
     "CROSSSLOT a script or a watched transaction cannot list, count or flush a database: nothing \
      was written",
+);
+pub(crate) const DATABASE_IN_TRANSACTION: RespError = RespError::fixed(
+    "ERR a transaction with KEYS, SCAN, DBSIZE or a flush cannot be atomic if it has another command \
+     on keys: nothing was written. Send the commands without MULTI (transaction=False in redis-py)",
 );
 
 /// For a step whose keys cannot be atomic together.
@@ -30,6 +38,20 @@ pub(crate) fn refuse_several_keys(placement: KeyPlacement) -> RespError {
         "CROSSSLOT this cluster has several shards and no hash tags, so a step can use only one key"
     };
     RespError::new(format!("{reason}: nothing was written"))
+}
+
+/// For a step whose keys could be atomic together, but which no executor takes.
+pub(crate) fn refuse_large_step(placement: KeyPlacement) -> RespError {
+    // Rounded down to half a MiB.
+    let change_mib = (placement.step_bytes_max() >> 19) as f64 / 2.0;
+    let read_mib = RESP_STEP_READ_BYTES_MAX >> 20;
+    let reply_mib = STEP_REPLY_BYTES_MAX >> 20;
+    RespError::new(format!(
+        "ERR the step is too large to be atomic, or its leader is embedded in a program: it can \
+         change {change_mib} MiB, use {RESP_STEP_KEYS_MAX} keys, read {read_mib} MiB and return \
+         {reply_mib} MiB. Nothing was written. Send smaller steps, or a pipeline without MULTI \
+         (transaction=False in redis-py)"
+    ))
 }
 
 pub(crate) fn check_value_len(len: usize) -> RespResult<()> {

@@ -9,8 +9,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::BytesMut;
 use switchboard_engine::{ValueKey, steps::NOT_ABSENT};
-use switchboard_node::{DataSelection, ValueView};
-use switchboard_raft::limits::STEP_BYTES_MAX;
+use switchboard_node::{DataSelection, KeyPlacement, ValueView};
+use switchboard_raft::limits::SHORT_STEP_BYTES_MAX;
 
 use self::call::StepCall;
 use crate::{
@@ -117,8 +117,8 @@ impl RespStep {
     }
 
     /// Sources are not logged. They count only where a request could not carry them.
-    pub(crate) fn fits_one_entry(&self) -> bool {
-        self.size() - self.source_bytes().min(STEP_BYTES_MAX) <= STEP_BYTES_MAX
+    pub(crate) fn fits_one_entry(&self, placement: KeyPlacement) -> bool {
+        self.size() - self.source_bytes().min(SHORT_STEP_BYTES_MAX) <= placement.step_bytes_max()
     }
 
     pub(crate) fn has_script(&self) -> bool {

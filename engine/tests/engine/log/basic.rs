@@ -6,12 +6,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use switchboard_engine::fs::RealFiles;
 use switchboard_engine::fs::sim::SimFiles;
+use switchboard_engine::limits::STEP_ENTRY_BYTES_MAX;
 use switchboard_engine::log::{
     AppendError, GroupState, Log, LogOpenError, LogOptions, LogStep, ReadError, Record,
 };
 use switchboard_engine::{EntryPayload, LogId};
 
-use super::support::{DIR, SEGMENT_BYTES, entry, id, open, options, payload, purge, read_indexes};
+use super::support::{
+    DIR, SEGMENT_BYTES, entry, id, open, open_with, options, payload, purge, read_indexes,
+};
 
 fn open_real(dir: &Path) -> Log {
     let options = LogOptions { segment_bytes: SEGMENT_BYTES, ..LogOptions::default() };
@@ -138,6 +141,21 @@ fn an_entry_out_of_order_is_refused_with_all_records_of_the_append() {
     let large = log.append_wait(vec![entry(1, 8, SEGMENT_BYTES as usize)]).unwrap_err();
     assert!(matches!(large, AppendError::TooLarge { .. }), "{large}");
     log.append_wait(vec![entry(1, 8, 1)]).unwrap();
+}
+
+#[test]
+fn the_longest_entry_is_stored_even_if_segments_are_smaller() {
+    let disk = SimFiles::new(1);
+    let small_segments = || LogOptions { segment_bytes: 4 << 20, ..options() };
+    let long = |index| entry(1, index, STEP_ENTRY_BYTES_MAX);
+    let log = open_with(&disk, small_segments()).unwrap();
+    log.append_wait(vec![entry(1, 0, 1), long(1), entry(1, 2, 1)]).unwrap();
+    let longer = log.append_wait(vec![entry(1, 3, STEP_ENTRY_BYTES_MAX + 1)]).unwrap_err();
+    assert!(matches!(longer, AppendError::TooLarge { .. }), "{longer}");
+    drop(log);
+    let log = open_with(&disk, small_segments()).unwrap();
+    log.append_wait(vec![long(3)]).unwrap();
+    assert_eq!(read_indexes(&log, 1), [0, 1, 2, 3]);
 }
 
 #[test]

@@ -80,9 +80,9 @@ impl Placement {
     pub async fn explain_split_loss(&self) -> Option<String> {
         let v1::SplitLoss { divided_count, refused_count, .. } = self.find_split_loss().await?;
         Some(format!(
-            "With several shards, a script or transaction of a Redis client is atomic only on keys \
-             with a common {{tag}}: {divided_count} recent ones would run key by key, and \
-             {refused_count} would be refused"
+            "With several shards, Redis transactions on keys without a common {{tag}} will run in \
+             parts, and scripts on such keys will be refused. Of the recent steps, {divided_count} \
+             would no longer be atomic, and {refused_count} would be refused"
         ))
     }
 

@@ -15,7 +15,8 @@
 //! disk with which they joined.
 //!
 //! A follower's own replica tells it which reads are large. Redis commands keep their order, so
-//! they all share one connection.
+//! they all share one connection. Only a large step takes the bulk link, where its ticket keeps it in
+//! order.
 
 pub(crate) mod cells;
 pub(crate) mod claims;
@@ -46,7 +47,7 @@ use switchboard_api::{
 use switchboard_engine::{Formats, GroupId, NodeInfo, fs::Files};
 use switchboard_raft::{
     HandOverProgress, NodeId, PeerRequest, PeerResponse, RaftVote, SnapshotFile, Transport,
-    TransportError,
+    TransportError, limits::extra_transfer_time,
 };
 use switchboard_service::budget::reserve_reply;
 use switchboard_service::tasks::BackgroundTasks;
@@ -373,7 +374,7 @@ impl PeerNodes {
     }
 
     /// Like [`Self::forward_call`], for a call that has no order with others. `value_bytes` is the size
-    /// of the largest value that it writes or is expected to read.
+    /// of the largest value that it writes or is expected to read, or that of a large step.
     pub(crate) fn forward_sized(
         &self,
         to: NodeId,
@@ -399,9 +400,11 @@ impl PeerNodes {
             None => self.with_request_link(to, |link| link.call(call)),
         };
         let is_to_cell = self.is_other_cell(to);
+        // A large step travels twice: to the leader, and from there to the followers.
+        let wait_max = limits::FORWARD_TIMEOUT + 2 * extra_transfer_time(value_bytes);
         async move {
             let pending = pending?;
-            let answer = tokio::time::timeout(limits::FORWARD_TIMEOUT, pending).await;
+            let answer = tokio::time::timeout(wait_max, pending).await;
             match answer {
                 Ok(Some(peer_answer::Answer::Forwarded(v1::ForwardedAnswer {
                     answer: Some(answer),

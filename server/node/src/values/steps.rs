@@ -19,6 +19,7 @@ use switchboard_engine::{FormatFeature, KeyRouting, MetaState, steps::OriginId};
 use switchboard_raft::{
     Group, NodeId,
     executor::{StepAnswer, StepBatch, StepRefusal, StepRequest, StepStop, StepTickets},
+    limits::{SHORT_STEP_BYTES_MAX, STEP_BYTES_MAX},
     shard_of,
 };
 use switchboard_service::budget::ClientAccount;
@@ -45,6 +46,8 @@ pub struct KeyPlacement {
     pub routing: KeyRouting,
     /// False until `cluster upgrade`.
     pub has_executors: bool,
+    /// True if a step on keys that [can be joined](Self::can_join) writes atomically or not at all.
+    pub has_large_steps: bool,
 }
 
 impl KeyPlacement {
@@ -53,7 +56,13 @@ impl KeyPlacement {
             shards: meta.shards(),
             routing: meta.key_routing(),
             has_executors: meta.supports(FormatFeature::Steps),
+            has_large_steps: meta.supports(FormatFeature::LargeSteps),
         }
+    }
+
+    /// Maximum length of a step, and of its reads and writes in the log.
+    pub fn step_bytes_max(self) -> usize {
+        if self.has_large_steps { STEP_BYTES_MAX } else { SHORT_STEP_BYTES_MAX }
     }
 
     pub fn shard_of(self, key: &[u8]) -> u32 {
@@ -275,7 +284,9 @@ impl StepRouter {
             steps: steps.encode(),
             reply_bytes_max: steps.reserve_replies(),
         };
-        self.peers.forward_call(node, Call::RunSteps(request)).map(decode_answer)
+        let bytes = request.steps.len();
+        let large_bytes = if bytes > SHORT_STEP_BYTES_MAX { bytes } else { 0 };
+        self.peers.forward_sized(node, Call::RunSteps(request), large_bytes).map(decode_answer)
     }
 
     /// The other end of [`Self::forward_steps`].

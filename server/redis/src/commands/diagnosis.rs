@@ -2,13 +2,12 @@
 
 use bytes::Bytes;
 use switchboard_api::v1;
-use switchboard_engine::ValueKey;
-use switchboard_node::{DataSelection, ValueView};
+use switchboard_engine::{ValueKey, ValueKind, limits::SMALL_VALUE_BYTES_MAX};
+use switchboard_node::ValueView;
 
 use crate::{
     RespError, RespReply,
     keyspace::{Keyspace, NAMESPACES, measure_value, name_key},
-    plan::CommandPlan,
     replies::{parse_number, quote, unknown_subcommand},
     results::RespResult,
     session::{ReadRights, RespSession},
@@ -86,19 +85,7 @@ fn show_target(target: v1::LoadTarget, rights: ReadRights) -> Option<Bytes> {
 
 /// This is a plain read and no step, because a leader of release 0.7.0 would refuse all steps that
 /// are sent together with it.
-pub(super) fn measure_key(plan: &mut CommandPlan, arguments: &[Bytes]) -> RespResult<()> {
-    let key = plan.key(parse_usage(arguments)?)?;
-    let values = plan.server.store.values.clone();
-    plan.run_on_database(Box::pin(async move {
-        let value = values.get_selected(&key, &DataSelection::Nothing).await?;
-        Ok(describe_usage(&key, value))
-    }))
-}
-
-pub(super) fn measure_key_from_script(
-    keyspace: &mut Keyspace<'_>,
-    arguments: &[Bytes],
-) -> RespResult {
+pub(super) fn measure_key(keyspace: &mut Keyspace<'_>, arguments: &[Bytes]) -> RespResult {
     let key = parse_usage(arguments)?;
     Ok(describe_usage(&name_key(keyspace.database, key)?, keyspace.inspect(key)?))
 }
@@ -120,6 +107,10 @@ fn parse_usage(arguments: &[Bytes]) -> RespResult<&[u8]> {
 }
 
 fn describe_usage(key: &ValueKey, value: Option<ValueView>) -> RespReply {
-    let bytes = value.map(|value| measure_value(key, value.kind, value.size as usize));
-    bytes.map_or(RespReply::NULL, RespReply::Integer)
+    let Some(value) = value else { return RespReply::NULL };
+    let size = value.size as usize;
+    // A large string is on the disk, but tools look for large keys with this command.
+    let is_on_disk = value.kind == ValueKind::String && size > SMALL_VALUE_BYTES_MAX;
+    let disk_bytes = if is_on_disk { size as i64 } else { 0 };
+    RespReply::Integer(measure_value(key, value.kind, size) + disk_bytes)
 }

@@ -11,14 +11,14 @@ use switchboard_engine::{ValueKey, steps::NOT_ABSENT};
 use switchboard_node::DataSelection;
 use switchboard_process::budget::Charge;
 
-use super::subscriptions::build_publish_call;
+use super::{subscriptions::build_publish_call, would_divide_transaction};
 use crate::{
     RespError, RespReply,
     fallback::{ArrayBuilder, run_step},
     limits::{RESP_KEYS_PER_READ_MAX, RESP_WATCHED_KEYS_MAX},
     plan::PlannedWork,
     replies::{encode_error, split_array, take_line},
-    results::{RespResult, WHOLE_DATABASE, refuse_several_keys},
+    results::{DATABASE_IN_TRANSACTION, RespResult, WHOLE_DATABASE, refuse_several_keys},
     server::RespServer,
     session::{QueuedCommands, RespSession, WatchedKeys, WatchedStamps},
     step::{
@@ -127,13 +127,20 @@ pub(super) fn execute(session: &mut RespSession) -> RespResult<()> {
     if queued.has_error {
         return Err(RespError::new("EXECABORT Transaction discarded because of previous errors."));
     }
+    // Planning already carries out some commands, such as `SELECT`, so the refusal comes first.
+    if watched.is_none()
+        && would_divide_transaction(&queued.ids)
+        && session.server().store.values.key_placement().has_large_steps
+    {
+        return Err(DATABASE_IN_TRANSACTION);
+    }
     let is_resp3 = session.plan.is_resp3;
     session.plan.origin.queued = queued.ids;
     for (action, mut arguments) in queued.commands {
         action.plan(session, &mut arguments);
     }
     let plan = &mut session.plan;
-    add_publications_to_step(&mut plan.work, plan.database);
+    add_publications_to_step(&plan.server, &mut plan.work, plan.database);
     let is_one_step = plan.work.iter().all(|work| matches!(work, PlannedWork::Step(_)));
     if is_one_step && watched.is_none() && !plan.work.is_empty() {
         let calls = plan.work.drain(..).filter_map(|work| match work {
@@ -162,7 +169,7 @@ fn find_first_key(work: &[PlannedWork]) -> Option<(u8, Bytes)> {
 }
 
 /// Publications stay apart if there is no step, or if they would make it too large to be atomic.
-fn add_publications_to_step(work: &mut [PlannedWork], database: u8) {
+fn add_publications_to_step(server: &RespServer, work: &mut [PlannedWork], database: u8) {
     let publications = work.iter().enumerate().filter_map(|(index, work)| match work {
         PlannedWork::Publication(it) => Some((index, build_publish_call(it, database))),
         _ => None,
@@ -174,15 +181,16 @@ fn add_publications_to_step(work: &mut [PlannedWork], database: u8) {
     let mut whole = join_calls(work, Vec::new(), false);
     let has_step = !whole.calls.is_empty();
     whole.calls.extend(publications.iter().map(|(_, call)| call.clone()));
-    if has_step && RespStep::Transaction(whole).fits_one_entry() {
+    let placement = server.store.values.key_placement();
+    if has_step && RespStep::Transaction(whole).fits_one_entry(placement) {
         for (index, call) in publications {
             work[index] = PlannedWork::Step(RespStep::Single(call));
         }
     }
 }
 
-/// A command on a whole database, such as `KEYS`, divides the transaction into a step before it and one
-/// after it.
+/// Before format 11, a command on a whole database, such as `KEYS`, divides the transaction into a step
+/// before it and one after it.
 async fn run_mixed(
     server: Arc<RespServer>,
     mut work: Vec<PlannedWork>,

@@ -18,7 +18,7 @@ use crate::{
     limits::HOLD_MAX,
     results::{
         CONTENDED, RespResult, check_value_len, check_write, expect_sorted_set, is_applied,
-        refuse_several_keys,
+        refuse_large_step, refuse_several_keys,
     },
     server::RespServer,
     step::{RespStep, ValueStamp},
@@ -65,10 +65,7 @@ fn refuse_second_key(placement: KeyPlacement, step: &RespStep, second: &ValueKey
     {
         return refuse_several_keys(placement);
     }
-    RespError::fixed(
-        "ERR the step on several keys is too large, or its leader is embedded in a program: it can \
-         change 1.5 MiB, read 64 MiB and return 12 MiB. Nothing was written",
-    )
+    refuse_large_step(placement)
 }
 
 #[derive(Default)]
@@ -150,7 +147,15 @@ impl KeyDraft {
             }
         }
         writes[0].if_version = Some(version);
-        check_value_len(writes.iter().map(data_len).sum())?;
+        if let Err(error) = check_value_len(writes.iter().map(data_len).sum()) {
+            let placement = values.key_placement();
+            // An executor would have taken more than one write can.
+            return Err(if placement.has_large_steps {
+                refuse_large_step(placement)
+            } else {
+                error
+            });
+        }
         let result = match <[_; 1]>::try_from(writes) {
             Ok([write]) => values.write_value(write).await,
             Err(writes) => values.write_batch(ValueBatch::new(writes)).await,

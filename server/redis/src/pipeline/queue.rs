@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use switchboard_node::{KeyPlacement, TicketRange, ValueCallError};
 use switchboard_process::limits::BUDGET_FREE_BYTES;
-use switchboard_raft::limits::STEP_BYTES_MAX;
+use switchboard_raft::limits::SHORT_STEP_BYTES_MAX;
 use tokio::time::Instant;
 
 use crate::{
@@ -48,7 +48,7 @@ impl QueuedStep {
         let fits = || {
             placement.has_executors
                 && !has_no_shard
-                && (self.size <= STEP_BYTES_MAX || self.step.fits_one_entry())
+                && (self.size <= SHORT_STEP_BYTES_MAX || self.step.fits_one_entry(placement))
                 && placement.can_join(self.step.keys())
         };
         // Even after a split, only an executor can tell what has become of an earlier attempt.

@@ -19,7 +19,7 @@ use switchboard_node::{
 use switchboard_process::budget::{BudgetShare, Charge, ClientAccount};
 use switchboard_raft::{
     executor::{AfterCommit, CommitCertainty, StepAnswer, StepBatch, StepRefusal, StepTime},
-    limits::{STEP_BYTES_MAX, STEP_REPLY_BYTES_MAX},
+    limits::STEP_REPLY_BYTES_MAX,
 };
 use tokio::runtime::Handle;
 
@@ -27,7 +27,7 @@ use super::{RespStep, encoding::encode_steps, reply_room::ReplyRoom};
 use crate::{
     RespError, RespReply,
     keyspace::{INTERRUPTED, Keyspace, ValueSource},
-    limits::RESP_LARGE_BYTES,
+    limits::{RESP_LARGE_BYTES, RESP_STEP_KEYS_MAX, RESP_STEP_READ_BYTES_MAX},
     lua::cores::note_read_bytes,
     notices::Notice,
     replies::ReplyWriter,
@@ -36,8 +36,6 @@ use crate::{
 
 /// A step that reads more runs on a thread of its own.
 const RESP_INLINE_BYTES_MAX: usize = 256 << 10;
-/// No executor takes a step that reads more. All that it has read stays in memory until its end.
-const RESP_STEP_READ_BYTES_MAX: usize = 64 << 20;
 /// Each use of a key counts as a read of this many bytes.
 const RESP_INLINE_USE_BYTES: usize = 256;
 
@@ -135,6 +133,9 @@ impl StepBatch for RespBatch {
         let publications = keyspace.notices.iter().filter(|notice| notice.is_publication());
         let channels = Vec::from_iter(publications.map(|notice| notice.subject.clone()));
         let Keyspace { hits, misses, .. } = keyspace;
+        if is_accepted && is_too_large(values.effects(), self.placement) {
+            values.halt(StepHalt::Unfit);
+        }
         if !channels.is_empty()
             && let Some(news) = self.news.get()
         {
@@ -236,9 +237,14 @@ impl ClientSteps for RespBatch {
     }
 }
 
+fn is_too_large(effects: &PendingEffects, placement: KeyPlacement) -> bool {
+    effects.encoded_len() > placement.step_bytes_max() || effects.key_count() > RESP_STEP_KEYS_MAX
+}
+
 /// Counts a step that is atomic only as long as there is one shard.
 fn count_split_loss(step: &RespStep, effects: &PendingEffects, counts: &mut StepCounts) {
-    let after_split = KeyPlacement { shards: 2, routing: KeyRouting::HashTag, has_executors: true };
+    let after_split =
+        KeyPlacement { shards: 2, routing: KeyRouting::HashTag, ..KeyPlacement::default() };
     let mut keys = effects.keys();
     let first = keys.next();
     if keys.all(|key| Some(key) == first) {
@@ -277,9 +283,9 @@ impl ShardSource<'_, '_> {
     fn admit(&mut self, key: &ValueKey) -> RespResult<()> {
         let is_in_shard = self.placement.shards == 1
             || self.placement.can_join([self.step.first_key(), key.key()]);
-        let is_too_large = self.values.effects().encoded_len() > STEP_BYTES_MAX
-            || self.used_bytes > RESP_STEP_READ_BYTES_MAX;
-        if !is_in_shard || is_too_large {
+        let has_read_too_much = self.used_bytes > RESP_STEP_READ_BYTES_MAX;
+        if !is_in_shard || has_read_too_much || is_too_large(self.values.effects(), self.placement)
+        {
             self.values.halt(StepHalt::Unfit);
         }
         self.charge(RESP_INLINE_USE_BYTES)

@@ -25,6 +25,8 @@ pub(crate) type FindCommand = fn(&[Bytes]) -> RespResult<DataCommand>;
 pub(crate) enum KeyArguments {
     NoKey,
     First,
+    /// The word after a subcommand, if there is one.
+    Second,
     /// The old and the new name of a value.
     Two,
     /// The counts for each key are added up.
@@ -67,7 +69,7 @@ impl DataCommand {
 
     /// Checks all keys and values first, so that a command with several keys does not fail halfway.
     pub(crate) fn check(&self, arguments: &[Bytes]) -> RespResult<()> {
-        if matches!(self.keys, KeyArguments::NoKey | KeyArguments::First) {
+        if matches!(self.keys, KeyArguments::NoKey | KeyArguments::First | KeyArguments::Second) {
             return Ok(());
         }
         if !arguments.len().is_multiple_of(self.keys.words_per_key()) {
@@ -149,6 +151,7 @@ impl StepCall {
             CallTarget::Command(command, arguments) => match command.keys {
                 KeyArguments::NoKey => (&arguments[..0], 1),
                 KeyArguments::First => (&arguments[..1], 1),
+                KeyArguments::Second => (arguments.get(1..2).unwrap_or_default(), 1),
                 keys => (&arguments[..], keys.words_per_key()),
             },
         };
@@ -165,6 +168,10 @@ impl StepCall {
     /// True if the call can run key by key where its keys cannot be atomic together.
     pub(crate) fn is_divisible(&self) -> bool {
         matches!(&self.target, CallTarget::Command(command, _) if !matches!(command.keys, KeyArguments::JointPairs | KeyArguments::Joint))
+    }
+
+    pub(crate) fn is_deletion(&self) -> bool {
+        matches!(&self.target, CallTarget::Command(command, _) if matches!(command.name, "del" | "unlink"))
     }
 
     pub(super) fn script(&self) -> Option<&Arc<LuaScript>> {

@@ -36,6 +36,7 @@ mod resp;
 mod resp_atomic;
 mod resp_diagnosis;
 mod resp_keys;
+mod resp_large_steps;
 mod resp_limiters;
 mod resp_passwords;
 mod resp_publications;

@@ -149,29 +149,13 @@ async fn on_one_shard_any_keys_are_atomic_and_a_refused_step_harms_no_other() {
         DEL a => 1
         MULTI => OK
         EXEC => nil
-        EVAL "for _, k in ipairs(KEYS) do redis.call('set', k, ('x'):rep(1e6)) end" 2 a b => -ERR the step
+        EVAL "for _, k in ipairs(KEYS) do redis.call('set', k, ('x'):rep(1e6)) end" 8 a b c d e f g h => -ERR the step
         MULTI => OK
         INCR b => QUEUED
         EVAL "redis.call('set', 'a', 1) return ('x'):rep(1e9)" 0 => QUEUED
         EXEC => -ERR script exceeded
-        MULTI => OK
-        SET d 1 => QUEUED
-        DBSIZE => QUEUED
-        DEL d => QUEUED
-        EXEC => [OK 3 1]
         MGET a b c => [nil 3 1]"#;
     RespClient::connect(&store).await.expect_pipelined(steps).await;
-    store.server.shutdown().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_command_beyond_one_entry_still_works_key_by_key_and_is_counted() {
-    let (_dir, store) = start_with(|_| {}).await;
-    let mut client = RespClient::connect(&store).await;
-    let large = vec![b'x'; 1 << 20];
-    assert_eq!(client.call_with(&[b"MSET", b"a", &large, b"b", &large]).await, "OK");
-    client.expect("STRLEN a => 1048576\nSTRLEN b => 1048576").await;
-    assert!(client.call("INFO stats").await.contains("divided_steps:1\\r"));
     store.server.shutdown().await;
 }
 
@@ -186,7 +170,7 @@ async fn a_step_on_several_keys_that_reads_more_than_64_mib_is_refused_without_e
                 for i = 1, ARGV[1] do redis.call('getrange', KEYS[2], 0, 0) end\" 2 n large";
     let steps = format!(
         "{read} 63 => nil
-         {read} 65 => -ERR the step on several keys is too large
+         {read} 65 => -ERR the step is too large
          GET n => 1"
     );
     client.expect(&steps).await;

@@ -5,13 +5,12 @@ use std::cell::Cell;
 use futures::future::join_all;
 use switchboard_harness::RespClient;
 
-use crate::resp_steps::{count_commits, start_with};
+use crate::{
+    resp_large_steps::{in_transaction, start_in_format_10},
+    resp_steps::{count_commits, start_with},
+};
 
 const SLOW_READ: &str = "EVAL \"for i = 1, 400000 do end return redis.call('exists', KEYS[1])\" 1";
-
-fn in_transaction(lines: impl Iterator<Item = String>) -> impl Iterator<Item = String> {
-    ["MULTI".to_owned()].into_iter().chain(lines).chain(["EXEC".to_owned()])
-}
 
 #[tokio::test]
 async fn a_write_to_two_busy_keys_gets_its_turn() {
@@ -75,7 +74,7 @@ async fn many_calls_of_a_long_script_are_one_step() {
 
 #[tokio::test]
 async fn a_transaction_in_parts_is_refused_whole_if_it_would_pass_the_memory_limit() {
-    let (_dir, store) = start_with(|config| config.limits.value_memory_bytes_max = 3 << 20).await;
+    let (_dir, store) = start_in_format_10(3 << 20).await;
     let mut client = RespClient::connect(&store).await;
     let value = "x".repeat(4_000);
     // The second transaction only replaces what the first has written.
@@ -90,7 +89,7 @@ async fn a_transaction_in_parts_is_refused_whole_if_it_would_pass_the_memory_lim
 
 #[tokio::test]
 async fn the_memory_of_a_transaction_in_parts_includes_new_fields_and_the_arguments_of_scripts() {
-    let (_dir, store) = start_with(|config| config.limits.value_memory_bytes_max = 3 << 20).await;
+    let (_dir, store) = start_in_format_10(3 << 20).await;
     let mut client = RespClient::connect(&store).await;
     let value = "x".repeat(40_000);
     let script = "EVAL \"return redis.call('hset', KEYS[1], ARGV[1], ARGV[2])\" 1";
@@ -111,7 +110,7 @@ async fn the_memory_of_a_transaction_in_parts_includes_new_fields_and_the_argume
 
 #[tokio::test]
 async fn the_memory_of_a_transaction_in_parts_includes_the_padding_of_setrange() {
-    let (_dir, store) = start_with(|config| config.limits.value_memory_bytes_max = 3 << 20).await;
+    let (_dir, store) = start_in_format_10(3 << 20).await;
     let mut client = RespClient::connect(&store).await;
     // The second transaction writes within the strings of the first.
     for (prefix, expected) in [("a", "[4000 4000"), ("a", "[4000 4000"), ("b", "-OOM")] {
@@ -125,7 +124,7 @@ async fn the_memory_of_a_transaction_in_parts_includes_the_padding_of_setrange()
 
 #[tokio::test]
 async fn a_write_that_keeps_an_old_value_frees_no_memory_for_a_transaction_in_parts() {
-    let (_dir, store) = start_with(|config| config.limits.value_memory_bytes_max = 3 << 20).await;
+    let (_dir, store) = start_in_format_10(3 << 20).await;
     let mut client = RespClient::connect(&store).await;
     let value = "x".repeat(4_000);
     client.pipeline(in_transaction((0..500).map(|n| format!("SET old{n} {value}")))).await;

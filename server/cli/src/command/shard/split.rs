@@ -105,6 +105,10 @@ impl ShardSplitArgs {
 /// Says on standard error what a split into `to` shards costs.
 fn print_warnings(progress: &SplitProgress, to: u32) {
     if let Some(loss) = progress.loss {
+        telemetry::print(
+            "Redis transactions on keys without a common {tag} will run in parts, so they will not \
+             be atomic, and scripts on such keys will be refused",
+        );
         if loss.divided_count + loss.refused_count > 0 {
             telemetry::print(&format!(
                 "recent steps of Redis clients on keys without a common {{tag}}: {} would no longer \
