@@ -1,6 +1,6 @@
 """Runs the containers of a rendered deployment as processes. `scripts/deployments` starts it.
 
-Each container gets a loopback address under its host name, and directories for its volumes. This
+Each container gets a network namespace under its host name, and directories for its volumes. This
 program is the first process of its namespaces, so all others end with it.
 """
 
@@ -11,14 +11,14 @@ import socket
 import ssl
 import subprocess
 import sys
-import time
 from http.client import HTTPConnection
 from pathlib import Path
 from tempfile import mkdtemp
 
 import yaml
+from exposure import check_containers
+from network import TIMEOUT_S, Machine, create_network, eventually
 
-TIMEOUT_S = 180
 RENDERED = Path(sys.argv[1])
 WORK = RENDERED.with_suffix("")
 HOSTS = WORK / "hosts"
@@ -27,18 +27,12 @@ HOSTS = WORK / "hosts"
 class Container:
     def __init__(self, host, command, variables, mounts):
         self.host, self.command = host, command
-        hosts = HOSTS.read_text()
-        self.address = f"127.0.1.{len(hosts.splitlines())}"
-        HOSTS.write_text(f"{hosts}{self.address} {host}\n")
-        self.replacements = {"0.0.0.0": self.address, "127.0.0.1": self.address}
+        self.machine = Machine()
+        HOSTS.write_text(f"{HOSTS.read_text()}{self.machine.address} {host}\n")
+        self.replacements = {}
         for target, volume in {"/var/lib/switchboard": WORK / host / "data", **mounts}.items():
             volume.mkdir(parents=True, exist_ok=True)
             self.replacements[target] = str(volume)
-        if command[1] == "gateway":
-            # These listeners default to loopback, which real containers do not share.
-            ports = {"LISTEN_TCP": 7410, "LISTEN_WS": 7412, "HTTP": 7416}
-            own = {f"SWITCHBOARD_{name}": f"127.0.0.1:{port}" for name, port in ports.items()}
-            variables = own | variables
         self.variables = {name: self.translate(value) for name, value in variables.items()}
         self.variables["PATH"] = os.environ["PATH"]
 
@@ -48,13 +42,14 @@ class Container:
 
     def start(self):
         with open(WORK / f"{self.host}.log", "a") as log:
-            command = map(self.translate, self.command)
+            command = [*self.machine.enter, *map(self.translate, self.command)]
             subprocess.Popen(
                 command, env=self.variables, cwd=mkdtemp(dir=WORK), stdout=log, stderr=log
             )
 
     def run(self, *command):
-        return run(*map(self.translate, command or self.command), env=self.variables)
+        words = map(self.translate, command or self.command)
+        return run(*self.machine.enter, *words, env=self.variables)
 
     def probe(self, port, path):
         connection = HTTPConnection(self.host, port, timeout=TIMEOUT_S)
@@ -68,17 +63,6 @@ def run(*command, env=None):
     )
     assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
     return done.stdout
-
-
-def eventually(check, *arguments):
-    deadline = time.monotonic() + TIMEOUT_S
-    while True:
-        try:
-            return check(*arguments)
-        except (AssertionError, OSError):
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(0.1)
 
 
 def exchange_file(hosts, login_key, ca):
@@ -142,12 +126,15 @@ def check_compose():
         eventually(containers[name].run, *services[name]["healthcheck"]["test"][1:])
     for name in gateways:
         containers[name].start()
-        eventually(containers[name].probe, 7416, "/readyz")
+        eventually(containers[name].run, "curl", "--fail", "127.0.0.1:7416/readyz")
     eventually(containers["operator"].run)
     exchange_file(gateways, "operator/login-key", "operator/devices-ca.pem")
     [alias] = services[stores[0]]["networks"]["default"]["aliases"]
     files = "operator/redis-ca.pem", "operator/redis-password"
     share_value(containers["operator"], stores, alias, *files)
+    servers = [containers[stores[0]], containers[gateways[0]]]
+    machines = {it.host: it.machine for it in servers}
+    check_containers("Compose", machines, WORK / "operator/devices-ca.pem")
     containers["backup"].start()
 
     def check_backup():
@@ -236,6 +223,8 @@ def check_chart():
     stores = [server.host for server, spec in servers if spec["name"] == "store"]
     name = f"{redis['metadata']['name']}.chat.svc"
     share_value(operator, stores, name, "redis/ca.pem", "cell/store/redis-password")
+    machines = {it.host: it.machine for it, _ in servers if it.host in (stores[0], gateways[0])}
+    check_containers("Helm", machines, WORK / "devices/ca.pem")
     [schedule] = objects["CronJob"]
     backup, _ = create_pod({**schedule, "spec": schedule["spec"]["jobTemplate"]["spec"]}, 0)
     backup.run()
@@ -246,7 +235,7 @@ def check_chart():
 assert os.getpid() == 1, "run scripts/deployments"
 WORK.mkdir()
 HOSTS.write_text("127.0.0.1 localhost\n")
-run("ip", "link", "set", "lo", "up")
+create_network()
 run("mount", "--bind", HOSTS, "/etc/hosts")
 try:
     {"compose": check_compose, "chart": check_chart}[WORK.name]()
