@@ -64,11 +64,12 @@ test("the web chat uses only its own address, and shows text in its direction", 
   assert.deepEqual(problems, []);
 });
 
-test("the console asks for a key, and shows the cluster", async () => {
+test("the console takes a key, and shows the cluster", async () => {
   const page = await browser.newPage();
   await page.goto(`${base}/`);
   const overview = page.waitForResponse(`${base}/v1/cluster/overview`);
   const key = await readFile(`${server.data}/api-key`, "utf8");
+  await page.getByRole("button", { name: "Sign in" }).click();
   await page.getByLabel("API key").fill(key.trim());
   await page.keyboard.press("Enter");
   assert.equal((await overview).status(), 200);

@@ -24,6 +24,19 @@ export function node(id) {
 export const switchboard = (...words) =>
   eventually(async () => (await run(process.env.BINARY, words)).stdout);
 
+/** @returns {Promise<{id: string, secret: string}>} */
+export async function createKey(name, scopes, ...flags) {
+  const words = ["key", "create", name, "--scope", scopes, "--output", "json", ...flags];
+  return JSON.parse(await switchboard(...words));
+}
+
+/** Returns what to append to a console's address, to sign in with all its rights at this store. */
+export async function createSignInFragment(id) {
+  const scopes = "cluster:read,cluster:operate,values,users:read";
+  const { secret } = await createKey("olga", scopes, "--store", node(id).address);
+  return `#key=${secret}`;
+}
+
 /** Sends commands whose replies have one line each to the Redis port of a node. */
 export async function redis(id, ...commands) {
   const [host, port] = node(id).resp.split(":");
@@ -82,10 +95,11 @@ export class Console {
     page.on("console", (message) => {
       // Chromium reports each refused request, and each request to a dead node.
       const isExpected = /status of (40[0139]|429|503)|net::ERR_/.test(message.text());
-      if (message.type() === "error" && !isExpected) problems.push(message.text());
+      const isKeyless = message.location().url.includes("/local/v1/");
+      if (message.type() === "error" && !isExpected && !isKeyless) problems.push(message.text());
     });
     page.on("request", (request) => {
-      if (!request.url().startsWith(url)) problems.push(`request to ${request.url()}`);
+      if (!request.url().startsWith(url.split("#")[0])) problems.push(`request to ${request.url()}`);
     });
     await page.goto(url);
     return Object.assign(new Console(), { page, dialog: page.getByRole("dialog") });

@@ -6,6 +6,8 @@ import { createServer } from "node:http";
 import { after, afterEach, test } from "node:test";
 import {
   Console,
+  createKey,
+  createSignInFragment,
   FOREIGN_HOST,
   launchBrowser,
   node,
@@ -19,13 +21,10 @@ const MARKUP_USER = "<img src=x onerror=alert(1)>/?#";
 const PHONE = { viewport: { width: 360, height: 740 }, hasTouch: true, colorScheme: "dark" };
 
 const browser = await launchBrowser();
-const local = await Console.open(browser, node(1).url);
+const SIGN_IN = await createSignInFragment(1);
+const local = await Console.open(browser, node(1).url + SIGN_IN);
 after(() => browser.close());
 afterEach(() => assert.deepEqual(problems.splice(0), []));
-
-async function createKey(name, scopes) {
-  return /sb_\w+/.exec(await switchboard("key", "create", name, "--scope", scopes))[0];
-}
 
 test("nodes, zones, leaders, gateways and rates are shown", async (context) => {
   context.after(startTraffic(4, 10, 20));
@@ -46,7 +45,7 @@ test("nodes, zones, leaders, gateways and rates are shown", async (context) => {
 });
 
 test("on a phone, users are found, and their ids stay text", async () => {
-  const key = await createKey("shop", "messages:send");
+  const { secret: key } = await createKey("shop", "messages:send");
   const send = (recipient, at) =>
     eventually(async () => {
       const body = JSON.stringify({ ...recipient, text: "hi", id: String(at) });
@@ -60,7 +59,7 @@ test("on a phone, users are found, and their ids stay text", async () => {
   await switchboard("user", "block", "careful", MARKUP_USER);
   await switchboard("user", "access", "careful", "--policy=allowed_only", "--budget-factor=3");
 
-  const phone = await Console.open(browser, node(2).url, PHONE);
+  const phone = await Console.open(browser, node(2).url + SIGN_IN, PHONE);
   const found = phone.get("region", "Find a user");
   // A look-up fails during an election, so it is repeated.
   const lookUp = (ask, pattern) =>
@@ -86,6 +85,10 @@ test("on a phone, users are found, and their ids stay text", async () => {
     await lookUp(type, pattern);
   }
   await phone.checkAccessibility();
+
+  await Promise.all([phone.page.waitForEvent("load"), phone.get("button", "Sign out").tap()]);
+  await phone.expect(phone.get("region", "Deepest mailboxes"), /scope users:read/);
+  assert.doesNotMatch(await phone.page.content(), /careful|onerror/);
   await phone.page.close();
 });
 
@@ -94,9 +97,9 @@ test("under another name the console needs a key, whose scopes limit it", async 
   await remote.page.getByText("This connection is not encrypted").waitFor();
   await remote.signIn("sb_wrong");
   await remote.expect(remote.page.getByRole("alert"), /unknown or revoked/);
-  const signIn = (key) =>
+  const signIn = ({ secret }) =>
     eventually(async () => {
-      if (await remote.page.getByLabel("API key").isVisible()) await remote.signIn(key);
+      if (await remote.page.getByLabel("API key").isVisible()) await remote.signIn(secret);
       await remote.get("button", "Sign out").waitFor({ timeout: 5_000 });
     });
 
@@ -159,7 +162,7 @@ test("a rebalance does what its plan has shown", async () => {
   const replicas = local.tiles(4, "leader|follower");
   await eventually(async () => assert.deepEqual(await replicas.allInnerTexts(), planned.sort()));
   await local.get("region", "Moves").waitFor({ state: "hidden" });
-  await local.expect(local.get("region", "Events"), /Rebalance the cluster.*local user/s);
+  await local.expect(local.get("region", "Events"), /Rebalance the cluster.*olga/s);
 
   const drain = local.get("button", "Drain: node 4");
   await eventually(async () => {
@@ -177,7 +180,7 @@ test("the console stays useful while nodes die", async () => {
   const leader = await local.findMetaLeader();
   const [second, third, last] = [1, 2, 3, 4].filter((id) => id !== leader);
   await local.page.close();
-  const survivor = await Console.open(browser, node(last).url);
+  const survivor = await Console.open(browser, node(last).url + SIGN_IN);
   await survivor.expect(survivor.get("region", "Events"), /Rebalance the cluster/);
 
   node(leader).signal("SIGKILL");

@@ -3,13 +3,14 @@ import assert from "node:assert/strict";
 import { after, afterEach, test } from "node:test";
 import {
   Console,
+  createKey,
+  createSignInFragment,
   FOREIGN_HOST,
   fillStore,
   launchBrowser,
   node,
   problems,
   redis,
-  switchboard,
 } from "./console.mjs";
 
 const KEYS = Number(process.env.KEYS ?? 737);
@@ -19,7 +20,8 @@ const PHONE = { viewport: { width: 360, height: 740 }, hasTouch: true, colorSche
 
 await fillStore(5, KEYS);
 const browser = await launchBrowser();
-const local = await Console.open(browser, node(5).url);
+const LINK = node(5).url + (await createSignInFragment(5));
+const local = await Console.open(browser, LINK);
 after(() => browser.close());
 afterEach(() => assert.deepEqual(problems.splice(0), []));
 
@@ -51,7 +53,7 @@ test("keys are found page by page", async () => {
 
 test("on a phone, keys and values stay text, and a look and a deletion are audited", async () => {
   await redis(5, ["HSET", MARKUP, MARKUP, MARKUP]);
-  const phone = await Console.open(browser, node(5).url, PHONE);
+  const phone = await Console.open(browser, LINK, PHONE);
   await phone.findKeys("<img");
   await phone.get("button", `Show: ${SHOWN_MARKUP}`).waitFor();
   await phone.checkAccessibility();
@@ -74,7 +76,7 @@ test("on a phone, keys and values stay text, and a look and a deletion are audit
 test("a hot key and a slow script are shown, and stay text", async () => {
   const script = "for i = 1, 2e7 do end";
   await redis(5, ...Array(20_000).fill(["EXISTS", MARKUP]), ["EVAL", script, "1", "report"]);
-  const phone = await Console.open(browser, node(5).url, PHONE);
+  const phone = await Console.open(browser, LINK, PHONE);
   for (const console of [local, phone]) {
     const load = console.get("region", "Load");
     await load.getByText(SHOWN_MARKUP).first().waitFor();
@@ -85,19 +87,11 @@ test("a hot key and a slow script are shown, and stay text", async () => {
 });
 
 test("a key without the scope values sees no keys", async () => {
-  const created = await switchboard(
-    "key",
-    "create",
-    "viewer",
-    "--scope",
-    "cluster:read",
-    "--store",
-    node(5).address,
-  );
+  const { secret } = await createKey("viewer", "cluster:read", "--store", node(5).address);
   const remote = await Console.open(browser, node(5).url.replace("127.0.0.1", FOREIGN_HOST));
-  await remote.signIn(/sb_\w+/.exec(created)[0]);
+  await remote.signIn(secret);
   await remote.findKeys("");
-  await remote.expect(remote.get("region", "Keys"), /needs a key with the scope values/);
+  await remote.expect(remote.get("region", "Keys"), /Sign in with the scope values/);
   await remote.expect(remote.get("region", "Load"), /Busiest keys\s+Sign in with the scope values/);
   assert.doesNotMatch(await remote.get("region", "Load").innerText(), /img|report/);
 });

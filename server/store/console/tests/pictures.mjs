@@ -1,6 +1,15 @@
 /** Takes the screenshots of the console for docs/pictures. */
 import { setTimeout as sleep } from "node:timers/promises";
-import { Console, fillStore, launchBrowser, node, redis, startTraffic, switchboard } from "./console.mjs";
+import {
+  Console,
+  createSignInFragment,
+  fillStore,
+  launchBrowser,
+  node,
+  redis,
+  startTraffic,
+  switchboard,
+} from "./console.mjs";
 
 const DESKTOP = { viewport: { width: 1100, height: 1000 } };
 const PHONE = { viewport: { width: 360, height: 740 }, hasTouch: true, colorScheme: "dark" };
@@ -27,16 +36,17 @@ await Promise.all([fillStore(1, KEYS), fillStore(5, KEYS)]);
 const stopVisits = [startVisits(1), startVisits(5)];
 startTraffic(50, 20, 120);
 await sleep(CHARTS_FILL_MS);
+const link = node(1).url + (await createSignInFragment(1));
 const browser = await launchBrowser();
 try {
-  const single = await Console.open(browser, node(5).url, DESKTOP);
+  const single = await Console.open(browser, node(5).url + (await createSignInFragment(5)), DESKTOP);
   await single.findKeys("session:00001");
   await single.get("button", "Next page").waitFor();
   await single.checkAccessibility();
   await single.page.close();
   stopVisits[1]();
 
-  const desktop = await Console.open(browser, node(1).url, DESKTOP);
+  const desktop = await Console.open(browser, link, DESKTOP);
   await switchboard("node", "add", "4", node(4).address, "--zone", "rack-3");
   await desktop.carryOut(desktop.get("button", "Show the plan"));
   await desktop.get("region", "Moves").waitFor();
@@ -45,8 +55,8 @@ try {
   await desktop.checkAccessibility();
   await desktop.page.close();
 
-  const phone = await Console.open(browser, node(1).url, PHONE);
-  const dark = await Console.open(browser, node(1).url, { ...DESKTOP, colorScheme: "dark" });
+  const phone = await Console.open(browser, link, PHONE);
+  const dark = await Console.open(browser, link, { ...DESKTOP, colorScheme: "dark" });
   await dark.waitForHeading("All is well");
   // An election is over in about a second, so the node dies just before the next refresh.
   await dark.page.waitForResponse(/overview/);
