@@ -95,10 +95,10 @@ pub(crate) const STORIES: &[Story] = &[
     story!("device-traffic", Long, Outside, campaign_clients::run_device_traffic),
     story!("user-histories", Long, Recorder, campaign_clients::record_users),
     story!("value-histories", Long, Recorder, campaign_clients::record_values),
-    story!("empty-node-answers-first", Side, Outside, two_clusters::return_from_empty_cluster),
-    story!("cluster-loses-its-majority", Side, Outside, two_clusters::leave_after_outage),
     story!("tie-with-an-old-node", Side, Outside, two_clusters::start_at_tie),
+    story!("cluster-loses-its-majority", Side, Outside, two_clusters::leave_after_outage),
     story!("elections-beside-another-cluster", Side, Outside, two_clusters::stay_during_elections),
+    story!("empty-node-answers-first", Side, Outside, two_clusters::return_from_empty_cluster),
 ];
 
 /// Begins short stories until `end`, and returns when all stories are over.
