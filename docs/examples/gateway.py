@@ -23,6 +23,11 @@ NAME, STORE, SECRET_FILE, PORT = sys.argv[1:]
 SECRET = Path(SECRET_FILE).read_bytes().strip()
 
 
+def read_lease_clock() -> float:
+    """On Linux, the monotonic clock stands still during a suspend."""
+    return time.clock_gettime(time.CLOCK_BOOTTIME) if sys.platform == "linux" else time.monotonic()
+
+
 def connect(api: Any) -> Any:
     # Pings notice a frozen node. The new connection then goes to another one.
     options = [
@@ -98,7 +103,7 @@ class Gateway:
         return (await self.call(service, name, items=[item], **fields)).results[0]
 
     async def run(self) -> None:
-        sent_at = time.monotonic()
+        sent_at = read_lease_clock()
         identity = {"name": NAME, "address": "none", "request_id": os.urandom(16)}
         me = await self.call("Gateway", "Register", **identity)
         self.me = {"gateway_id": me.gateway_id, "incarnation": me.incarnation}
@@ -111,7 +116,7 @@ class Gateway:
         await connection.close_after(connection.serve(reader))
 
     async def keep_lease(self, renewed_at: float, lease_ms: int) -> None:
-        while (sent_at := time.monotonic()) < renewed_at + lease_ms / 1000 * 2 / 3:
+        while (sent_at := read_lease_clock()) < renewed_at + lease_ms / 1000 * 2 / 3:
             with suppress(grpc.RpcError):
                 async for lease in self.stream("Gateway", "KeepAlive", timeout=1):
                     renewed_at, lease_ms = sent_at, lease.lease_ms_left
@@ -190,6 +195,7 @@ class Connection:
         self.device = {"user": token["sub"].encode(), "device": token.get("device") or 1}
         item = {"device": self.device, "connection_id": self.id}
         item["token_issued_at_ms"] = max(1, int(token["iat"] * 1000))
+        item["token_names_no_device"] = not token.get("device")
         status = "ERROR"
         try:
             claim = await self.gateway.write("Session", "Claim", item, **self.gateway.me)

@@ -188,6 +188,13 @@ commands! {
     /// Like `Revoke`, for a device that its own user has removed. Such revocations are counted apart.
     31 RevokeRemovedDevice(c: Revoke), shard: &c.device.user,
         refusal: |status| Reply::Revoked(RevokeReply::refused(status));
+    /// Like `ClaimWithToken`, for a *user token*, which names no device. Any device could have held that
+    /// token, so a `Revoke` of any device of the user covers it.
+    37 ClaimWithUserToken(c: ClaimWithToken), shard: &c.claim.device.user, stores: true,
+        refusal: |status| Reply::Claimed(ClaimReply::refused(status));
+    /// Like `ClaimShared`, for a user token.
+    38 ClaimSharedWithUserToken(c: ClaimWithToken), shard: &c.claim.device.user, stores: true,
+        refusal: |status| Reply::Claimed(ClaimReply::refused(status));
 }
 
 impl Command {

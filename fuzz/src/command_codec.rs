@@ -137,6 +137,8 @@ fn build_shard_entry() -> Vec<u8> {
     let Command::Claim(claim) = claim(&device, 301, b"") else { unreachable!() };
     let with_token = ClaimWithToken { claim, token_issued_at_ms: 1 << 40 };
     push(Command::ClaimShared(with_token.clone()));
+    push(Command::ClaimWithUserToken(with_token.clone()));
+    push(Command::ClaimSharedWithUserToken(with_token.clone()));
     let login = Command::ClaimWithToken(with_token);
     push(login.clone());
     push(Command::Revoke(Revoke { device: device.clone() }));

@@ -186,8 +186,10 @@ fn choose_command(model: &ShardModel, kind: u8, input: &mut FuzzInput<'_>) -> Co
             let message = enqueue(&to, u64::from(choice), &body);
             Command::Enqueue(Enqueue { ttl_ms, kind: message_kind, ..message })
         }
-        12..=13 if device.device > 1 => Command::ClaimShared(login(device)),
+        13 if device.device > 1 => Command::ClaimSharedWithUserToken(login(device)),
+        12 if device.device > 1 => Command::ClaimShared(login(device)),
         10..=13 => Command::Claim(claim(device, choice)),
+        14 if choice.is_multiple_of(2) => Command::ClaimWithUserToken(login(device)),
         14 => Command::ClaimWithToken(login(device)),
         15..=16 => Command::Release(Release { device, epoch }),
         17 if choice < 128 => Command::Unregister(Unregister { device }),

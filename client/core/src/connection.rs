@@ -431,7 +431,10 @@ impl Connector {
             }
         }
         if let Some(code @ (Code::Unauthenticated | Code::ExpiredToken)) = end.code {
-            self.refused_tokens = self.refused_tokens.saturating_add(1);
+            // After a revocation, a provider may return its cached token for an hour. That does not count.
+            let awaits_newer_token = code == Code::ExpiredToken && !end.retry_after.is_zero();
+            self.refused_tokens =
+                if awaits_newer_token { 0 } else { self.refused_tokens.saturating_add(1) };
             // A gateway whose clock is behind refuses good tokens, and names a pause.
             let is_temporary = code == Code::ExpiredToken || !end.retry_after.is_zero();
             end.is_fatal = !self.options.token.may_retry(is_temporary, self.refused_tokens);
@@ -492,7 +495,8 @@ pub enum LoginToken {
     /// The application is asked before each login, and before its token expires.
     Requested {
         /// The device stops after this many refused logins in a row. `None`: it stops at the first
-        /// invalid token, and never for one that has expired or is not valid yet.
+        /// invalid token, and never for one that has expired or is not valid yet. In both cases it
+        /// goes on while the gateway asks for a newer token after a revocation.
         refusals_max: Option<u32>,
     },
 }

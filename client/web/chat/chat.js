@@ -89,14 +89,15 @@ function showConnection(state) {
   find("connection").textContent = state.online ? "online" : "offline";
   find("connection").title = state.online ? "" : state.reason;
   find("offline-notice").hidden = state.online || state.stopped || state.reason === "connecting";
-  if (state.online || !state.stopped) return;
+  if (state.online) return;
+  // This page has only the token that was pasted, so another attempt would not help.
   if (state.tokenRefused) {
     void session?.messenger.close();
     find("app").hidden = true;
     find("login").hidden = find("token-field").hidden = false;
     find("login-problem").textContent = state.reason;
     find("token").focus();
-  } else {
+  } else if (state.stopped) {
     showNotice(`Disconnected (${state.reason}). Reload this page to connect again.`);
   }
 }

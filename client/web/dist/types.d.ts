@@ -11,7 +11,7 @@ export type ConnectionState = {
      * connected from elsewhere. Call `reconnect` to try again.
      */
     stopped: boolean;
-    /** The login token is missing, invalid or expired. */
+    /** The login token is missing, invalid, expired or revoked. Do not use a cached one next. */
     tokenRefused: boolean;
 };
 /** What the events `typing` and `presence` have last said about a user. */

@@ -1,8 +1,10 @@
 /** Login tokens: callbacks that fail, and clocks that are wrong. */
 import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
 import { createHmac, randomUUID } from "node:crypto";
 import { writeFile } from "node:fs/promises";
 import { after, test } from "node:test";
+import { promisify } from "node:util";
 import { expectEvent, expectHistory, openDevice } from "./node_device.mjs";
 import { newDirectory, Server } from "./server.mjs";
 
@@ -16,7 +18,8 @@ const trueTime = Date.now;
 function mint(user, seconds = 3_600) {
   const encode = (value) => Buffer.from(JSON.stringify(value)).toString("base64url");
   const exp = Math.ceil(trueTime() / 1_000) + seconds;
-  const signed = `${encode({ alg: "HS256" })}.${encode({ sub: user, exp })}`;
+  const claims = { sub: user, iat: trueTime() / 1_000, exp };
+  const signed = `${encode({ alg: "HS256" })}.${encode(claims)}`;
   return `${signed}.${createHmac("sha256", secret).update(signed).digest("base64url")}`;
 }
 
@@ -52,6 +55,19 @@ test("renewal goes by the clock of the gateway, and its failures are reported", 
   assert.ok((await expectEvent(carol, "wrongClock")).aheadMs < -80_000_000);
   await expectEvent(carol, "renewalFailed", /back end is down/);
   await expectEvent(dave, "renewalFailed", /user/);
+});
+
+test("after the revocation of another device, the client retries until its token is new", async (t) => {
+  const cached = mint("fay");
+  const revoke = ["user", "revoke", "fay/2", "--store", server.addresses["store-grpc"]];
+  await promisify(execFile)(process.env.BINARY, revoke);
+  // The client would stop after four refusals of another kind.
+  let requests = 0;
+  const token = () => (++requests <= 4 ? cached : mint("fay"));
+  const fay = await openDevice(t, server, "fay", { token });
+  await expectEvent(fay, "connection", /another device of the user was revoked/);
+  await expectEvent(fay, "connection", /"online":true/);
+  assert.equal(requests, 5);
 });
 
 test("a token callback that never answers is reported", async () => {

@@ -22,10 +22,15 @@ impl Command {
     pub fn check(&self) -> Result<(), CommandStatus> {
         match self {
             Self::Claim(c) => check_claim(c),
-            Self::ClaimShared(c) if c.claim.device.device == PRIMARY_DEVICE => {
+            Self::ClaimShared(c) | Self::ClaimSharedWithUserToken(c)
+                if c.claim.device.device == PRIMARY_DEVICE =>
+            {
                 Err(CommandStatus::Invalid)
             }
-            Self::ClaimWithToken(c) | Self::ClaimShared(c) => check_claim(&c.claim),
+            Self::ClaimWithToken(c)
+            | Self::ClaimWithUserToken(c)
+            | Self::ClaimShared(c)
+            | Self::ClaimSharedWithUserToken(c) => check_claim(&c.claim),
             Self::ForgetPushToken(c) => {
                 check_device(&c.device)?;
                 check_at_most(c.push_token.len(), PUSH_TOKEN_BYTES_MAX)
@@ -115,7 +120,10 @@ impl Command {
             Self::Init(_) => 1 + 16 + RULES,
             Self::SetRules(_) => RULES,
             Self::Claim(c) => claim_len(c),
-            Self::ClaimWithToken(c) | Self::ClaimShared(c) => 8 + claim_len(&c.claim),
+            Self::ClaimWithToken(c)
+            | Self::ClaimWithUserToken(c)
+            | Self::ClaimShared(c)
+            | Self::ClaimSharedWithUserToken(c) => 8 + claim_len(&c.claim),
             Self::ForgetPushToken(c) => device_len(&c.device) + 2 + c.push_token.len(),
             Self::Marked(c) => c.encoded_len(),
             Self::CancelClaim(c) => device_len(&c.device) + 4 + 8 + 8,

@@ -102,7 +102,9 @@ impl MarkedCommand {
             Command::Tick
             | Command::Claim(_)
             | Command::ClaimWithToken(_)
+            | Command::ClaimWithUserToken(_)
             | Command::ClaimShared(_)
+            | Command::ClaimSharedWithUserToken(_)
             | Command::Release(_)
             | Command::Unregister(_)
             | Command::ForgetPushToken(_)
@@ -185,12 +187,15 @@ impl Command {
         }
     }
 
-    /// The claim of a `Claim`, a `ClaimWithToken` or a `ClaimShared`, marked or not.
+    /// The claim of a command that starts a session, marked or not.
     #[must_use]
     pub fn claim(&self) -> Option<&Claim> {
         match self.unmarked() {
             Self::Claim(claim) => Some(claim),
-            Self::ClaimWithToken(login) | Self::ClaimShared(login) => Some(&login.claim),
+            Self::ClaimWithToken(login)
+            | Self::ClaimWithUserToken(login)
+            | Self::ClaimShared(login)
+            | Self::ClaimSharedWithUserToken(login) => Some(&login.claim),
             _ => None,
         }
     }
@@ -199,7 +204,8 @@ impl Command {
     #[must_use]
     pub fn claimed_mailbox(&self) -> Option<DeviceId> {
         let device = self.claim()?.device.clone();
-        let is_shared = matches!(self.unmarked(), Self::ClaimShared(_));
+        let is_shared =
+            matches!(self.unmarked(), Self::ClaimShared(_) | Self::ClaimSharedWithUserToken(_));
         Some(if is_shared { DeviceId::new(device.user, PRIMARY_DEVICE) } else { device })
     }
 }

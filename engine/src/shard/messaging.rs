@@ -21,6 +21,13 @@ impl Shard {
         self.state().logins().revoked_sessions(after)
     }
 
+    /// Whether this device, or its whole user, was revoked since the Unix time `issued_at_ms`.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn is_revoked(&self, device: &DeviceId, issued_at_ms: u64) -> bool {
+        self.state().logins().is_revoked(device, issued_at_ms)
+    }
+
     /// Number of revocations of the last 30 days.
     #[must_use]
     pub fn revocation_count(&self) -> usize {

@@ -13,7 +13,10 @@ use thiserror::Error;
 
 use super::{
     ApplyContext, ClusterInfo, CommandHashes, MetaState, ReplicatedState,
-    messaging::{dedup::MessageIdHash, mailboxes::EnqueueChecks, revocations::RevocationCause},
+    messaging::{
+        dedup::MessageIdHash, logins::TokenScope, mailboxes::EnqueueChecks,
+        revocations::RevocationCause,
+    },
 };
 use crate::{
     DecodeError, EntryPayload, FORMAT_LISTED_DEVICES, KeyRouting, LogId, META_GROUP, Position,
@@ -330,10 +333,16 @@ impl ReplicatedState {
                 self.claim_unless_marked(c, || Reply::Claimed(self.sessions().claim(context, c)))
             }
             Command::ClaimWithToken(c) => self.claim_unless_marked(&c.claim, || {
-                Reply::Claimed(self.logins().claim_with_token(context, c))
+                Reply::Claimed(self.logins().claim_with_token(context, c, TokenScope::Device))
+            }),
+            Command::ClaimWithUserToken(c) => self.claim_unless_marked(&c.claim, || {
+                Reply::Claimed(self.logins().claim_with_token(context, c, TokenScope::User))
             }),
             Command::ClaimShared(c) => self.claim_unless_marked(&c.claim, || {
-                self.logins().claim_tab(context, c, &self.mailboxes())
+                self.logins().claim_tab(context, c, TokenScope::Device, &self.mailboxes())
+            }),
+            Command::ClaimSharedWithUserToken(c) => self.claim_unless_marked(&c.claim, || {
+                self.logins().claim_tab(context, c, TokenScope::User, &self.mailboxes())
             }),
             Command::CancelClaim(c) => Reply::Released(self.cancel_claim(context, c)),
             Command::Release(c) => Reply::Released(self.sessions().release(context, c)),
@@ -503,7 +512,10 @@ impl ReplicatedState {
 fn user_of(command: &Command) -> Option<&[u8]> {
     match command {
         Command::Claim(c) => Some(&c.device.user),
-        Command::ClaimWithToken(c) | Command::ClaimShared(c) => Some(&c.claim.device.user),
+        Command::ClaimWithToken(c)
+        | Command::ClaimWithUserToken(c)
+        | Command::ClaimShared(c)
+        | Command::ClaimSharedWithUserToken(c) => Some(&c.claim.device.user),
         Command::Release(c) => Some(&c.device.user),
         Command::Ack(c) => Some(&c.device.user),
         other => other.message().map(|message| &message.to_user[..]),

@@ -63,6 +63,9 @@ fn any_command() -> impl Strategy<Value = Command> {
         (any_claim(), any::<u64>()).prop_map(|(claim, token_issued_at_ms)| {
             Command::ClaimWithToken(ClaimWithToken { claim, token_issued_at_ms })
         }),
+        (any_claim(), any::<u64>()).prop_map(|(claim, token_issued_at_ms)| {
+            Command::ClaimWithUserToken(ClaimWithToken { claim, token_issued_at_ms })
+        }),
         (any_device(), 0_u16..).prop_map(|(device, number)| {
             Command::Revoke(Revoke { device: DeviceId { device: number, ..device } })
         }),

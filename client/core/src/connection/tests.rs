@@ -186,6 +186,20 @@ fn a_refused_token_stops_the_device_unless_another_one_may_help() {
 }
 
 #[test]
+fn after_the_revocation_of_another_device_it_asks_for_tokens_until_one_is_new_enough() {
+    for token in [ASKS, LoginToken::Requested { refusals_max: Some(2) }] {
+        let mut platform = Platform::start(token);
+        for _ in 0..10 {
+            platform.refuse(Code::ExpiredToken, 1_000);
+            assert!(!platform.offline().1);
+        }
+        assert_eq!(platform.next(), (4, Command::RequestToken));
+        platform.token(Ok("newer"));
+        platform.log_in(Welcome::default());
+    }
+}
+
+#[test]
 fn a_silent_gateway_is_left_but_a_late_timer_is_not_silence() {
     let ping = || send(Frame::Ping(Ping::default()));
     let mut platform = Platform::online();

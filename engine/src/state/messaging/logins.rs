@@ -1,6 +1,10 @@
 //! Decides which logins are valid. `Revoke` invalidates login tokens, `Erase` removes a user, and
 //! `ClaimWithToken` is refused if its token was revoked.
 //!
+//! A *user token* names no device, so a revoked device could use it under another number. Therefore an
+//! operator's revocation of any device covers it. A user's own removal of a device does not, because
+//! removals are routine, and each would make all other devices fetch a new token.
+//!
 //! Sessions that were claimed before a revocation stay until they are released. So even a new shard
 //! leader can tell which gateways must close these connections. From format 10 on, each of them has a
 //! flag. In earlier formats the leader finds them through the table of revocations, which is limited.
@@ -19,7 +23,7 @@ use super::{
 use crate::{
     ALL_DEVICES, DeviceId, PRIMARY_DEVICE, Session, ShardRange, ValueKey,
     command::{Claim, ClaimWithToken, Erase, Revoke},
-    format::{FORMAT_LASTING_REVOCATIONS, FORMAT_UNLIMITED_REVOCATIONS},
+    format::{FORMAT_LASTING_REVOCATIONS, FORMAT_UNLIMITED_REVOCATIONS, FORMAT_USER_TOKENS},
     limits::{EXPIRED_REVOCATIONS_PER_ENTRY, REVOCATIONS_MAX},
     reply::{ClaimReply, CommandStatus, EraseReply, Reply, RevokeReply},
     state::{ApplyContext, GroupHeader, values::ValueState},
@@ -32,6 +36,15 @@ pub struct RevokedSessions {
     pub sessions: Vec<Session>,
     /// All sessions revoked up to this position are released. Pass it as `after` in the next call.
     pub settled: u64,
+}
+
+/// The devices that could have held a login token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::state) enum TokenScope {
+    /// Only the device that logs in.
+    Device,
+    /// Any device of the user.
+    User,
 }
 
 /// The part of a shard's state that decides whether a login is valid.
@@ -51,9 +64,10 @@ impl ShardLogins<'_> {
         &self,
         context: &ApplyContext,
         command: &ClaimWithToken,
+        scope: TokenScope,
     ) -> ClaimReply {
         let ClaimWithToken { claim, token_issued_at_ms } = command;
-        if self.is_revoked(&claim.device, *token_issued_at_ms) {
+        if self.refuses_token(&claim.device, *token_issued_at_ms, scope) {
             return ClaimReply::refused(CommandStatus::Fenced);
         }
         self.sessions().claim(context, claim)
@@ -65,11 +79,12 @@ impl ShardLogins<'_> {
         &self,
         context: &ApplyContext,
         command: &ClaimWithToken,
+        scope: TokenScope,
         mailboxes: &ShardMailboxes<'_>,
     ) -> Reply {
         let ClaimWithToken { claim, token_issued_at_ms } = command;
         let primary = DeviceId::new(claim.device.user.clone(), PRIMARY_DEVICE);
-        if *token_issued_at_ms > 0 && self.is_revoked(&primary, *token_issued_at_ms) {
+        if *token_issued_at_ms > 0 && self.refuses_token(&primary, *token_issued_at_ms, scope) {
             return Reply::Claimed(ClaimReply::refused(CommandStatus::Fenced));
         }
         // Otherwise a repeat would find its number taken, and the gateway would open a second tab.
@@ -154,14 +169,30 @@ impl ShardLogins<'_> {
         })
     }
 
+    fn refuses_token(&self, device: &DeviceId, issued_at_ms: u64, scope: TokenScope) -> bool {
+        self.is_revoked(device, issued_at_ms)
+            || (scope == TokenScope::User && self.is_user_token_revoked(&device.user, issued_at_ms))
+    }
+
     /// Whether a revocation covers what was issued to a device at the Unix time `issued_at_ms`.
-    pub(in crate::state) fn is_revoked(&self, device: &DeviceId, issued_at_ms: u64) -> bool {
+    pub(crate) fn is_revoked(&self, device: &DeviceId, issued_at_ms: u64) -> bool {
         // Read the recent revocations first, because they move from there to the access table.
-        let is_recently_revoked = self.revocations.read().covers(device, |revoked_at_ms| {
-            let header = self.header.read();
-            header.calendar.may_precede(issued_at_ms, revoked_at_ms, header.log_time_ms)
-        });
+        let is_issued_by = |revoked_at_ms| self.may_precede(issued_at_ms, revoked_at_ms);
+        let is_recently_revoked = self.revocations.read().covers(device, is_issued_by);
         is_recently_revoked || self.access.read().has_old_revocation(device, issued_at_ms)
+    }
+
+    /// Whether an operator has revoked any device of the user since the Unix time `issued_at_ms`.
+    fn is_user_token_revoked(&self, user: &[u8], issued_at_ms: u64) -> bool {
+        let is_issued_by = |revoked_at_ms| self.may_precede(issued_at_ms, revoked_at_ms);
+        let is_recently_revoked = self.revocations.read().covers_user_token(user, is_issued_by);
+        is_recently_revoked || self.access.read().has_old_user_token_revocation(user, issued_at_ms)
+    }
+
+    /// Compares a Unix time with the log time of a revocation.
+    fn may_precede(&self, issued_at_ms: u64, revoked_at_ms: u64) -> bool {
+        let header = self.header.read();
+        header.calendar.may_precede(issued_at_ms, revoked_at_ms, header.log_time_ms)
     }
 
     /// Returns the revoked sessions. `None` if the table of an earlier format is full.
@@ -181,7 +212,9 @@ impl ShardLogins<'_> {
         };
         let is_unlimited = context.has_format(FORMAT_UNLIMITED_REVOCATIONS);
         let len_max = if is_unlimited { usize::MAX } else { REVOCATIONS_MAX };
-        if !self.revocations.write().insert(revocation, len_max) {
+        if context.has_format(FORMAT_USER_TOKENS) && revocation.is_removal_of_one_device() {
+            self.revocations.write().insert_removal(revocation);
+        } else if !self.revocations.write().insert(revocation, len_max) {
             return None;
         }
         let sessions = self.sessions_claimed_before(device, position);
@@ -214,6 +247,7 @@ impl ShardLogins<'_> {
         }
         let keeps_dates = u32::from(format) >= FORMAT_LASTING_REVOCATIONS;
         let is_unlimited = u32::from(format) >= FORMAT_UNLIMITED_REVOCATIONS;
+        let has_user_tokens = u32::from(format) >= FORMAT_USER_TOKENS;
         let count_max = if is_unlimited { EXPIRED_REVOCATIONS_PER_ENTRY } else { usize::MAX };
         let calendar = self.header.read().calendar.clone();
         // The lock stays held, so that a reader finds each revocation in one of the two tables.
@@ -221,7 +255,9 @@ impl ShardLogins<'_> {
         for revocation in std::iter::from_fn(|| table.pop_expired(now_ms)).take(count_max) {
             if keeps_dates && self.stays_with_user(&revocation, own) {
                 let date_ms = calendar.final_unix_ms(revocation.at_ms);
-                self.access.write().add_old_revocation(&revocation.device_id(), date_ms);
+                let device = revocation.device_id();
+                let covers_user_tokens = has_user_tokens && revocation.covers_user_tokens();
+                self.access.write().add_old_revocation(&device, date_ms, covers_user_tokens);
             }
         }
     }

@@ -71,6 +71,15 @@ impl Revocation {
         DeviceId::new(Bytes::copy_from_slice(&self.user), self.device)
     }
 
+    /// True if this revocation of one device also covers the tokens that name no device.
+    pub(crate) fn covers_user_tokens(&self) -> bool {
+        self.device != ALL_DEVICES && self.cause != RevocationCause::Removal
+    }
+
+    pub(crate) fn is_removal_of_one_device(&self) -> bool {
+        self.device != ALL_DEVICES && self.cause == RevocationCause::Removal
+    }
+
     fn expires_at_ms(&self) -> u64 {
         self.at_ms.saturating_add(REVOCATION_LIFE_MS)
     }
@@ -139,7 +148,8 @@ struct DeviceEntry {
 }
 
 /// The revocations of one shard: the latest of each device. A revocation for [`ALL_DEVICES`] replaces
-/// all older revocations for that user.
+/// all older revocations for that user. From format 11 on, a device can have two: an operator's
+/// revocation, and a later removal.
 #[derive(Debug, Default)]
 pub(crate) struct Revocations {
     by_age: PositionList<Revocation>,
@@ -215,6 +225,17 @@ impl Revocations {
         true
     }
 
+    /// Adds the newest revocation, which removes one device. It replaces only an earlier removal,
+    /// because an operator's revocation of the device covers more tokens.
+    pub(crate) fn insert_removal(&mut self, removal: Revocation) {
+        let earlier = self.find(&removal.user, removal.device..=removal.device);
+        let replaced = earlier.filter(|it| !it.covers_user_tokens()).map(|it| it.position).last();
+        if let Some(position) = replaced {
+            self.remove(position);
+        }
+        self.push(removal);
+    }
+
     fn push(&mut self, revocation: Revocation) {
         self.removals += usize::from(revocation.cause == RevocationCause::Removal);
         self.by_device.insert(self.build_entry(&revocation));
@@ -244,6 +265,16 @@ impl Revocations {
     /// Whether a token of this device is revoked. `is_issued_by` gets the time of a revocation.
     pub(crate) fn covers(&self, device: &DeviceId, is_issued_by: impl Fn(u64) -> bool) -> bool {
         !self.is_empty() && self.addressed_to(device).any(|it| is_issued_by(it.at_ms))
+    }
+
+    /// Like [`Self::covers`], for the revocations of single devices and a token that names no device.
+    pub(crate) fn covers_user_token(
+        &self,
+        user: &[u8],
+        is_issued_by: impl Fn(u64) -> bool,
+    ) -> bool {
+        !self.is_empty()
+            && self.of_user(user).any(|it| it.covers_user_tokens() && is_issued_by(it.at_ms))
     }
 
     /// Whether the device or its user was revoked after the position `epoch`.
@@ -282,7 +313,10 @@ impl Revocations {
             let revocation = Revocation::decode(&mut reader)?;
             let Revocation { position, device, .. } = revocation;
             let is_in_order = self.by_age.last_position() < position && position <= last_position;
-            if !is_in_order || self.find(&revocation.user, device..=device).next().is_some() {
+            let may_follow = |earlier: &Revocation| {
+                earlier.covers_user_tokens() && revocation.is_removal_of_one_device()
+            };
+            if !is_in_order || !self.find(&revocation.user, device..=device).all(may_follow) {
                 return Err(DecodeError::Range { what: "revocation", at });
             }
             self.push(revocation);
@@ -361,6 +395,22 @@ mod tests {
         }
         assert!(table.by_device.is_empty());
         assert_eq!(table.removal_count(), 0);
+    }
+
+    #[test]
+    fn a_device_has_two_revocations_only_if_a_removal_follows_an_operator() {
+        use RevocationCause::{Operator, Removal};
+        let is_readable = |causes: &[RevocationCause]| {
+            let mut table = Revocations::default();
+            for (&cause, position) in causes.iter().zip(1..) {
+                table.push(Revocation { cause, ..revocation("ann", 2, position) });
+            }
+            decode(encode(&table), 3).is_ok()
+        };
+        assert!(is_readable(&[Operator, Removal]));
+        assert!(!is_readable(&[Removal, Operator]));
+        assert!(!is_readable(&[Operator, Operator]));
+        assert!(!is_readable(&[Operator, Removal, Removal]));
     }
 
     #[test]

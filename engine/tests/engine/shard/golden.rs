@@ -15,6 +15,7 @@ use switchboard_engine::{
 use super::marks::{cancel_bob, marked};
 use super::support::{
     GROUP, LogDriver, START_MS, TestReplica, claim, claim_tab, claim_with_token, device, enqueue,
+    with_user_token,
 };
 
 const CHECKPOINT: &str = include_str!("golden/checkpoint-v1.hex");
@@ -23,6 +24,8 @@ const ENTRY_TABS: &str = include_str!("golden/entry-tabs-v10.hex");
 const EXPORT_TABS: &str = include_str!("golden/export-tabs-v10.hex");
 const ENTRY_REMOVAL: &str = include_str!("golden/entry-removal-v10.hex");
 const EXPORT_REMOVAL: &str = include_str!("golden/export-removal-v10.hex");
+const ENTRY_USER_TOKENS: &str = include_str!("golden/entry-user-tokens-v11.hex");
+const EXPORT_USER_TOKENS: &str = include_str!("golden/export-user-tokens-v11.hex");
 const EXPORT_2: &str = include_str!("golden/export-v2.hex");
 const EXPORT_9: &str = include_str!("golden/export-v9.hex");
 const ENTRY_MARKS: &str = include_str!("golden/entry-marks-v10.hex");
@@ -276,6 +279,36 @@ fn the_bytes_of_hashes_sets_and_flushes_in_an_entry_and_in_an_export_are_stable(
     let (entry, _, export) = encode_and_apply(&super::fields::sample_commands());
     assert_golden("entry-fields-v6.hex", &entry, ENTRY_FIELDS);
     assert_golden("export-fields-v6.hex", &export, EXPORT_FIELDS);
+}
+
+#[test]
+fn the_bytes_of_user_tokens_and_of_their_revocations_are_stable() {
+    let revoke_and_remove = |user| {
+        let revoke = Revoke { device: device(user, 2) };
+        [Command::Revoke(revoke.clone()), Command::RevokeRemovedDevice(revoke)]
+    };
+    let claims = [
+        with_user_token(claim_with_token(&device("bob", 1), 5, START_MS)),
+        with_user_token(claim_tab(&device("ann", 700), 6, START_MS)),
+    ];
+    let (entry, ..) = encode_and_apply(&claims);
+    assert_golden("entry-user-tokens-v11.hex", &entry, ENTRY_USER_TOKENS);
+
+    let replica = TestReplica::new(1, ShardOptions::default());
+    let mut driver = LogDriver::initialize(&[&replica], Rules::default());
+    driver.propose_one(&[&replica], Command::RaiseFormat(RaiseFormat { to: 11 }));
+    for command in revoke_and_remove("ann") {
+        driver.now_ms += 1;
+        driver.propose_one(&[&replica], command);
+    }
+    driver.now_ms += REVOCATION_LIFE_MS;
+    driver.propose(&[&replica], &revoke_and_remove("bob"));
+    let mut export = Vec::new();
+    replica.shard.export(&mut export).expect("export");
+    assert_golden("export-user-tokens-v11.hex", &export, EXPORT_USER_TOKENS);
+    let other = TestReplica::new(2, ShardOptions::default());
+    other.shard.import(&mut &export[..]).expect("import");
+    assert_eq!(other.shard.state_hash(), replica.shard.state_hash());
 }
 
 #[test]

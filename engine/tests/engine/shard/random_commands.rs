@@ -11,6 +11,7 @@ use super::{
     shard_model::{ShardModel, check_reply, check_totals, check_users},
     support::{
         LogDriver, TestReplica, ack, claim, claim_tab, claim_with_token, device, enqueue, release,
+        with_user_token,
     },
 };
 
@@ -82,7 +83,8 @@ fn random_command(random: &mut Random, model: &ShardModel, next_message: &mut u6
         }
         9 => {
             let device = device(user, 1 + random.below(4) as u16);
-            claim_with_token(&device, 1, model.now_ms - random.below(DAY_MS))
+            let claim = claim_with_token(&device, 1, model.now_ms - random.below(DAY_MS));
+            if random.one_in(2) { with_user_token(claim) } else { claim }
         }
         10..=11 => claim(&device(user, 1 + random.below(4) as u16), 1),
         12 => {
@@ -104,7 +106,8 @@ fn random_command(random: &mut Random, model: &ShardModel, next_message: &mut u6
         17 => Command::Revoke(Revoke { device: device(user, random.below(4) as u16) }),
         18..=19 => {
             let tab = device(user, 2 + random.below(6) as u16);
-            claim_tab(&tab, 1 + random.below(3), model.now_ms - random.below(DAY_MS))
+            let claim = claim_tab(&tab, 1 + random.below(3), model.now_ms - random.below(DAY_MS));
+            if random.one_in(2) { with_user_token(claim) } else { claim }
         }
         _ => Command::Tick,
     }

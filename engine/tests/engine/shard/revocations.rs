@@ -8,8 +8,8 @@ use switchboard_engine::{
 };
 
 use super::support::{
-    LogDriver, START_MS, TestReplica, claim, claim_reply, claim_with_token, device, enqueue,
-    enqueue_reply, release, status_of,
+    LogDriver, START_MS, TestReplica, claim, claim_reply, claim_tab, claim_with_token, device,
+    enqueue, enqueue_reply, release, status_of, with_user_token,
 };
 
 fn guest(number: usize, device_number: u16) -> DeviceId {
@@ -56,6 +56,25 @@ impl TestShard {
 
     fn raise_to_format_10(&mut self) {
         self.propose(Command::RaiseFormat(RaiseFormat { to: 10 }));
+    }
+
+    fn raise_to_format_11(&mut self) {
+        self.propose(Command::RaiseFormat(RaiseFormat { to: 11 }));
+    }
+
+    /// Bob removes a device a second later. Returns that time.
+    fn remove(&mut self, number: u16) -> u64 {
+        self.driver.now_ms += 1_000;
+        self.propose(Command::RevokeRemovedDevice(Revoke { device: device("bob", number) }));
+        self.driver.now_ms
+    }
+
+    /// Whether a token that names no device is refused for this device.
+    fn is_user_token_revoked(&mut self, number: u16, token_issued_at_ms: u64) -> bool {
+        let claim = claim_with_token(&device("bob", number), 1, token_issued_at_ms);
+        let reply = claim_reply(self.propose(with_user_token(claim)));
+        self.propose(release(&device("bob", number), 0));
+        reply.status == CommandStatus::Fenced
     }
 
     /// Revokes the guests with even numbers, and erases the others.
@@ -392,4 +411,77 @@ fn from_format_10_on_only_the_removals_of_users_count_against_them() {
     shard.wait_a_month();
     assert_eq!(count_removals(&shard), [0, 0]);
     assert!(shard.is_revoked(4, START_MS));
+}
+
+#[test]
+fn the_user_token_of_a_revoked_device_is_refused_under_every_number() {
+    let mut shard = TestShard::new(1);
+    shard.raise_to_format_11();
+    let epochs = [1, 2].map(|number| shard.log_in(number, START_MS).epoch);
+    let revoked_at_ms = shard.revoke(2).revoked_at_ms;
+    assert_eq!(shard.revoked_epochs(), [epochs[1]], "the other connection stays");
+    for seed in 2..5 {
+        for number in 1..=3 {
+            assert!(shard.is_user_token_revoked(number, revoked_at_ms));
+            assert!(!shard.is_user_token_revoked(number, revoked_at_ms + 1));
+        }
+        let tab = with_user_token(claim_tab(&device("bob", 700), 1, revoked_at_ms));
+        assert_eq!(claim_reply(shard.propose(tab)).status, CommandStatus::Fenced);
+        assert!(!shard.is_revoked(1, revoked_at_ms), "this token names its device");
+        let ann = with_user_token(claim_with_token(&device("ann", 1), 1, revoked_at_ms));
+        assert_eq!(claim_reply(shard.propose(ann)).status, CommandStatus::Ok);
+        shard.wait_a_month();
+        shard = shard.restart().move_to_new_replica(seed);
+    }
+}
+
+#[test]
+fn a_removal_by_the_user_revokes_no_token_of_another_device() {
+    let mut shard = TestShard::new(1);
+    shard.raise_to_format_11();
+    shard.remove(2);
+    for _ in 0..2 {
+        assert!(shard.is_user_token_revoked(2, START_MS));
+        assert!(!shard.is_user_token_revoked(1, START_MS));
+        shard.wait_a_month();
+    }
+}
+
+#[test]
+fn a_later_removal_of_a_revoked_device_neither_lifts_nor_extends_the_revocation() {
+    for is_revocation_old in [false, true] {
+        let mut shard = TestShard::new(1);
+        shard.raise_to_format_11();
+        let revoked_at_ms = shard.revoke(2).revoked_at_ms;
+        if is_revocation_old {
+            shard.wait_a_month();
+        }
+        shard.remove(2);
+        let removed_at_ms = shard.remove(2);
+        assert_eq!(shard.replica.shard.removal_count(), 1);
+        for seed in 2..4 {
+            shard = shard.restart().move_to_new_replica(seed);
+            assert!(shard.is_user_token_revoked(1, revoked_at_ms));
+            assert!(!shard.is_user_token_revoked(1, revoked_at_ms + 1));
+            assert!(shard.is_user_token_revoked(2, removed_at_ms));
+            shard.wait_a_month();
+        }
+        shard.erase();
+        shard.wait_a_month();
+        assert!(!shard.knows_bob());
+    }
+}
+
+#[test]
+fn a_recent_revocation_of_format_10_covers_user_tokens_after_the_upgrade() {
+    let mut shard = TestShard::new(1);
+    shard.raise_to_format_10();
+    shard.revoke(2);
+    shard.revoke(3);
+    shard.remove(3);
+    assert_eq!(shard.replica.shard.revocation_count(), 2, "format 10 has one for each device");
+    shard.raise_to_format_11();
+    assert!(shard.is_user_token_revoked(1, START_MS));
+    shard.wait_a_month();
+    assert!(shard.is_user_token_revoked(1, START_MS));
 }

@@ -101,6 +101,8 @@ pub(crate) struct ShardModel {
     /// Position and time of the latest revocation of each device. Device 0 stands for all devices
     /// of the user.
     revocations: BTreeMap<DeviceId, (u64, u64)>,
+    /// The same for the revocations of single devices that also cover user tokens.
+    operator_revocations: BTreeMap<DeviceId, (u64, u64)>,
     /// The epochs of revoked sessions whose revocations have left the table, from format 10 on.
     long_revoked_epochs: BTreeSet<u64>,
     /// The tabs that the current command has ended as a side effect.
@@ -118,6 +120,7 @@ impl ShardModel {
             ids: BTreeMap::new(),
             for_primary_alone: BTreeSet::new(),
             revocations: BTreeMap::new(),
+            operator_revocations: BTreeMap::new(),
             long_revoked_epochs: BTreeSet::new(),
             ended_tabs: Vec::new(),
         }
@@ -132,7 +135,9 @@ impl ShardModel {
         if FormatFeature::UnlimitedRevocations.is_in(self.format) {
             self.long_revoked_epochs = self.revoked_epochs();
         }
-        self.revocations.retain(|_, (_, at_ms)| *at_ms + REVOCATION_LIFE_MS > now_ms);
+        for revocations in [&mut self.revocations, &mut self.operator_revocations] {
+            revocations.retain(|_, (_, at_ms)| *at_ms + REVOCATION_LIFE_MS > now_ms);
+        }
     }
 
     /// The numbers of a user's devices, ascending.
@@ -418,14 +423,33 @@ impl ShardModel {
         [device, &all].iter().any(|device| self.revocations.get(device).is_some_and(covers))
     }
 
+    fn is_user_token_revoked(&self, login: &ClaimWithToken) -> bool {
+        self.operator_revocations.iter().any(|(id, (_, at_ms))| {
+            id.user == login.claim.device.user && login.token_issued_at_ms <= *at_ms
+        })
+    }
+
+    fn revocation_count(&self) -> usize {
+        BTreeSet::from_iter(self.revocations.values().chain(self.operator_revocations.values()))
+            .len()
+    }
+
     /// Records a revocation, and returns the number of sessions that it revokes.
-    fn revoke(&mut self, device: &DeviceId, position: u64) -> usize {
+    fn revoke(&mut self, device: &DeviceId, position: u64, is_removal: bool) -> usize {
         let device = &self.login_of(device);
         let is_addressed = |id: &DeviceId| {
             id.user == device.user && [ALL_DEVICES, id.device].contains(&device.device)
         };
         self.revocations.retain(|id, _| !is_addressed(id));
         self.revocations.insert(device.clone(), (position, self.now_ms));
+        let is_for_all = device.device == ALL_DEVICES;
+        if is_for_all || !FormatFeature::UserTokens.is_in(self.format) {
+            self.operator_revocations.retain(|id, _| !is_addressed(id));
+        }
+        // Formats before 9 keep no cause.
+        if !is_for_all && (!is_removal || self.format < 9) {
+            self.operator_revocations.insert(device.clone(), (position, self.now_ms));
+        }
         let addressed = self.devices.iter().filter(|(id, _)| is_addressed(&self.login_of(id)));
         addressed.filter(|(_, device)| device.session.is_some()).count()
     }
@@ -434,7 +458,7 @@ impl ShardModel {
     fn erase(&mut self, user: &Bytes, position: u64) -> (u64, u32) {
         let mut messages = 0;
         let mut devices = 0;
-        self.revoke(&DeviceId { user: user.clone(), device: ALL_DEVICES }, position);
+        self.revoke(&DeviceId { user: user.clone(), device: ALL_DEVICES }, position, false);
         for (id, device) in self.devices.iter_mut().filter(|(id, _)| id.user == *user) {
             messages += std::mem::take(&mut device.mailbox).len() as u64;
             device.is_erased = id.device != PRIMARY_DEVICE;
@@ -477,15 +501,23 @@ pub(crate) fn check_reply(model: &mut ShardModel, position: u64, command: &Comma
             assert_eq!((reply.status, reply.stored.to_vec()), (status, stored), "{c:?}");
         }
         (Command::Claim(c), Reply::Claimed(reply)) => check_claim(model, position, c, reply),
-        (Command::ClaimWithToken(c), Reply::Claimed(reply)) => {
+        (Command::ClaimWithUserToken(c) | Command::ClaimSharedWithUserToken(c), _)
+            if model.is_user_token_revoked(c) =>
+        {
+            assert!(matches!(reply, Reply::Claimed(it) if it.status == CommandStatus::Fenced));
+        }
+        (Command::ClaimWithToken(c) | Command::ClaimWithUserToken(c), Reply::Claimed(reply)) => {
             if model.is_revoked(&c.claim.device, c.token_issued_at_ms) {
                 return assert_eq!(reply.status, CommandStatus::Fenced);
             }
             check_claim(model, position, &c.claim, reply);
         }
-        (Command::ClaimShared(c), _) => check_shared_claim(model, position, c, reply),
+        (Command::ClaimShared(c) | Command::ClaimSharedWithUserToken(c), _) => {
+            check_shared_claim(model, position, c, reply);
+        }
         (Command::Revoke(c) | Command::RevokeRemovedDevice(c), Reply::Revoked(reply)) => {
-            assert_eq!(reply.sessions.len(), model.revoke(&c.device, position));
+            let is_removal = matches!(command, Command::RevokeRemovedDevice(_));
+            assert_eq!(reply.sessions.len(), model.revoke(&c.device, position, is_removal));
             assert_eq!((reply.status, reply.revoked_at_ms), (CommandStatus::Ok, model.now_ms));
         }
         (Command::Erase(c), Reply::Erased(reply)) => {
@@ -622,5 +654,5 @@ pub(crate) fn check_totals(shard: &Shard, model: &ShardModel) {
     let epochs: BTreeSet<u64> = revoked.sessions.iter().map(|session| session.epoch).collect();
     assert_eq!(epochs, model.revoked_epochs());
     assert_eq!(shard.revoked_sessions(revoked.settled).sessions, revoked.sessions);
-    assert_eq!(shard.revocation_count(), model.revocations.len());
+    assert_eq!(shard.revocation_count(), model.revocation_count());
 }

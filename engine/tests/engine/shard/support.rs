@@ -182,6 +182,15 @@ pub(crate) fn claim_tab(tab: &DeviceId, connection_id: u64, token_issued_at_ms: 
     Command::ClaimShared(ClaimWithToken { claim, token_issued_at_ms })
 }
 
+/// Turns a claim with a token into one whose token names no device.
+pub(crate) fn with_user_token(claim: Command) -> Command {
+    match claim {
+        Command::ClaimWithToken(login) => Command::ClaimWithUserToken(login),
+        Command::ClaimShared(login) => Command::ClaimSharedWithUserToken(login),
+        other => panic!("{other:?} has no token"),
+    }
+}
+
 pub(crate) fn release(device: &DeviceId, epoch: u64) -> Command {
     Command::Release(Release { device: device.clone(), epoch })
 }

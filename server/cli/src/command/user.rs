@@ -9,7 +9,7 @@ use std::io::IsTerminal as _;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use switchboard_api::v1::{
-    DeviceRef, DevicesRequest, ItemStatus, Read, stat_request, unregister_request,
+    DeviceRef, DevicesRequest, ItemStatus, Read, revoke_response, stat_request, unregister_request,
 };
 use switchboard_output::{
     CommandError, OutputFormat,
@@ -49,9 +49,9 @@ pub(crate) enum UserCommand {
 
 /// Refuse all login tokens issued to a user so far, and close the user's connections
 ///
-/// A device can log in again with a token that is issued afterwards. To lock out a single device,
-/// its tokens must name it: a token without the claim `device` stays valid for the user's other
-/// devices.
+/// A device can log in again with a token that is issued afterwards. Revoking a single device also
+/// revokes the user's tokens without the claim `device`. The other devices stay connected, and need a
+/// new token for their next login.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard user revoke alice              all devices
@@ -102,14 +102,32 @@ impl UserRevokeArgs {
         let DeviceName { user, device } = self.device;
         let client = self.store.connect_with_timeout(REVOCATION_TIMEOUT).await?;
         let revoked = DeviceRef { user: user.clone(), device: device.unwrap_or(0).into() };
-        let result = client.revoke(vec![revoked]).await?.into_iter().next().unwrap_or_default();
-        check_result(result.status(), result.revoked_at_ms > 0)?;
+        let result = revoke(&client, revoked).await?;
         let connections = result.sessions;
         let revoked_at_ms = result.revoked_at_ms;
         let revoked = object! { user: format_user(&user), device, connections, revoked_at_ms };
         let row = row![connections, format_time(revoked_at_ms)];
         output.print_row(&revoked, ["connections closed", "tokens refused up to"], row)
     }
+}
+
+/// Revokes a device, or with the number 0 a user. Says so if the device's token may still be valid.
+async fn revoke(
+    client: &Client,
+    device: DeviceRef,
+) -> Result<revoke_response::Result, CommandError> {
+    let result = client.revoke(vec![device.clone()]).await?.pop().unwrap_or_default();
+    let is_applied = result.revoked_at_ms > 0;
+    if is_applied && device.device != 0 && !result.covers_tokens_without_device {
+        telemetry::print(&format!(
+            "warning: until `switchboard cluster upgrade`, a token without the claim `device` still \
+             logs in under another device number. If your tokens lack that claim, revoke the whole \
+             user: switchboard user revoke {}",
+            format_user(&device.user)
+        ));
+    }
+    check_result(result.status(), is_applied)?;
+    Ok(result)
 }
 
 impl UserEraseArgs {
@@ -245,8 +263,7 @@ impl UserRemoveDeviceArgs {
         let device = device.ok_or_else(|| CommandError::usage("no device given: use USER/DEV"))?;
         let client = self.store.connect_with_timeout(REVOCATION_TIMEOUT).await?;
         let removed = DeviceRef { user: user.clone(), device: device.into() };
-        let revoked = client.revoke(vec![removed.clone()]).await?.pop().unwrap_or_default();
-        check_result(revoked.status(), revoked.revoked_at_ms > 0)?;
+        revoke(&client, removed.clone()).await?;
         let item = unregister_request::Item { device: Some(removed) };
         check_status(client.unregister(vec![item]).await?.pop().unwrap_or_default().status())?;
         let user = format_user(&user);

@@ -3,7 +3,8 @@
 //! A revoked token must not extend a connection. The store knows the revocations, but is not asked
 //! about renewals. Instead, a new token must not be older than the token that it replaces. This is
 //! enough, because the store has checked the first token at the claim, and ends the session if the
-//! login is revoked later.
+//! login is revoked later. The revocation of another device leaves the connection open, and its renewals
+//! too.
 
 use switchboard_api::{
     device::v1::{Error, Hello, Renewed, ServerFrame, error::Code, server_frame::Frame},

@@ -195,6 +195,7 @@ async fn claim_session(
             device: Some(device.clone()),
             connection_id: handle.connection_id,
             token_issued_at_ms: token.issued_at_ms,
+            token_names_no_device: token.names_no_device,
             ..claim_request::Item::default()
         },
     };
@@ -304,6 +305,9 @@ fn check_claim_result(
         ItemStatus::UnknownGateway => Err(lease_lost_reason(&gateway.connections)),
         ItemStatus::Fenced => {
             GatewayMetrics::count_refused_token(TokenRefusal::Revoked.reason());
+            if result.is_other_device_revoked {
+                return Err(token_refused_reason(TokenRefusal::OtherDeviceRevoked));
+            }
             let is_clock_right = !gateway.alarms.names().contains(&alarm::CLOCK);
             let refusal = token.refusal_if_revoked(is_clock_right.then_some(arrived_at_ms));
             Err(token_refused_reason(refusal))

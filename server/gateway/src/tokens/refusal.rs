@@ -36,6 +36,8 @@ pub(crate) enum TokenRefusal {
     Revoked,
     /// Like `Revoked`, but the token may be from the same second, after the revocation.
     RevokedJustNow,
+    /// The token names no device, and is older than the revocation of another device of its user.
+    OtherDeviceRevoked,
     /// The application has refused the token.
     Rejected,
     /// None of the current keys has signed the token, but a URL may have a new key.
@@ -141,6 +143,12 @@ impl TokenRefusal {
                 "revoked",
                 "revoked token: its `iat` is not after the second of the revocation; get another one",
             ),
+            Self::OtherDeviceRevoked => (
+                ExpiredToken,
+                "revoked",
+                "revoked token: it has no `device`, and another device of the user was revoked; get \
+                 one whose `iat` is after that revocation",
+            ),
             Self::NoKeys => (
                 Unauthenticated,
                 "no_keys",
@@ -184,7 +192,9 @@ impl TokenRefusal {
             Self::KeyNotLoaded | Self::Unavailable => {
                 AUTH_RETRY_AFTER.mul_f64(rand::random_range(0.5..=1.0))
             }
-            Self::RevokedJustNow | Self::NotYetValid => Duration::from_secs(1),
+            Self::RevokedJustNow | Self::OtherDeviceRevoked | Self::NotYetValid => {
+                Duration::from_secs(1)
+            }
             _ => Duration::ZERO,
         }
     }

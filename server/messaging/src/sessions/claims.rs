@@ -21,7 +21,7 @@ use switchboard_api::{
 };
 use switchboard_engine::{
     CancelClaim, Claim, ClaimReply, ClaimWithToken, Command, CommandStatus, DeviceId,
-    FormatFeature, MarkId, MetaState, Position, Reply, SessionRecord, Shard,
+    FormatFeature, MarkId, MetaState, PRIMARY_DEVICE, Position, Reply, SessionRecord, Shard,
     limits::{DATED_GENERATION_MIN, SHORT_PUSH_TOKEN_BYTES_MAX},
     planted::PlantedBug,
 };
@@ -55,6 +55,8 @@ struct ClaimInFlight {
     /// True if the device of `claim` is a new tab.
     is_shared: bool,
     token_issued_at_ms: u64,
+    /// True if the token names no device, and the format can say so.
+    has_user_token: bool,
     /// For how long the client has waited; 0 unless it has repeated or delayed the claim.
     waited_ms: u32,
     /// When the client has made the claim, in Unix milliseconds.
@@ -154,6 +156,7 @@ impl Sessions {
             },
             is_shared,
             token_issued_at_ms: item.token_issued_at_ms,
+            has_user_token: item.token_names_no_device,
             waited_ms: item.waited_ms,
             called_at_ms: 0,
             mark: None,
@@ -227,9 +230,11 @@ impl Sessions {
         let sessions = read_sessions(claims, led);
         for shard in led {
             let now_ms = shard.replica.date_now_ms();
+            let has_user_tokens = self.supports(shard.replica.shard(), FormatFeature::UserTokens);
             for position in &shard.positions {
                 let item = &mut claims[*position];
-                if item.is_shared && !self.allows_tabs(shard.replica.shard()) {
+                item.has_user_token &= has_user_tokens;
+                if item.is_shared && !self.supports(shard.replica.shard(), FormatFeature::Tabs) {
                     item.stage = ClaimStage::TabRefused(TabRefusal::ClusterUpgradeNeeded);
                     continue;
                 }
@@ -260,10 +265,10 @@ impl Sessions {
         }
     }
 
-    /// The refusal is final, so only the shard's leader may give it. A node that has lost its disk does
-    /// not know the cluster's format, and a leader's copy of the meta group may lag.
-    fn allows_tabs(&self, led_shard: &Shard) -> bool {
-        led_shard.supports(FormatFeature::Tabs) || self.replicas.supports(FormatFeature::Tabs)
+    /// The answer to a claim is final, so only the shard's leader may decide by the format. A node that
+    /// has lost its disk does not know the cluster's format, and a leader's copy of the meta group may lag.
+    fn supports(&self, led_shard: &Shard, feature: FormatFeature) -> bool {
+        led_shard.supports(feature) || self.replicas.supports(feature)
     }
 
     /// Proposes the claims that need a log entry, and records their outcomes.
@@ -320,11 +325,14 @@ impl Sessions {
         let mut results = Vec::with_capacity(claims.len());
         for item in claims {
             let device = &item.claim.device;
+            let shard = find_shard(&table, &device.user);
+            let is_other_device_revoked = shard.is_some_and(|it| item.is_other_device_revoked(it));
             let mut result = item.stage.into_result(meta);
             result.push_token_error = item.push_token_error;
-            if let Some(shard) = find_shard(&table, &device.user) {
+            result.is_other_device_revoked = is_other_device_revoked;
+            if let Some(shard) = shard {
                 add_login_status(&mut result, shard, device, meta);
-            } else if result.status() == ItemStatus::Ok {
+            } else if matches!(result.status(), ItemStatus::Ok | ItemStatus::Fenced) {
                 // The user has left this node, and the answer would be incomplete.
                 result.set_status(ItemStatus::Unavailable);
             }
@@ -364,8 +372,12 @@ impl ClaimInFlight {
             return Command::CancelClaim(cancel);
         }
         let token_issued_at_ms = self.token_issued_at_ms;
-        let command = if self.is_shared {
+        let command = if self.is_shared && self.has_user_token {
+            Command::ClaimSharedWithUserToken(ClaimWithToken { claim, token_issued_at_ms })
+        } else if self.is_shared {
             Command::ClaimShared(ClaimWithToken { claim, token_issued_at_ms })
+        } else if token_issued_at_ms > 0 && self.has_user_token {
+            Command::ClaimWithUserToken(ClaimWithToken { claim, token_issued_at_ms })
         } else if token_issued_at_ms > 0 && can_check_revocations {
             Command::ClaimWithToken(ClaimWithToken { claim, token_issued_at_ms })
         } else {
@@ -375,6 +387,19 @@ impl ClaimInFlight {
             Some(id) => command.with_dated_mark(id, self.called_at_ms),
             None => command,
         }
+    }
+
+    /// True if the claim was refused, although its own device is not revoked.
+    fn is_other_device_revoked(&self, shard: &Shard) -> bool {
+        if !matches!(&self.stage, ClaimStage::Applied(reply) if reply.status == CommandStatus::Fenced)
+        {
+            return false;
+        }
+        let mut login = self.claim.device.clone();
+        if self.is_shared {
+            login.device = PRIMARY_DEVICE;
+        }
+        !shard.is_revoked(&login, self.token_issued_at_ms)
     }
 
     fn has_session(&self) -> bool {

@@ -77,11 +77,15 @@ impl Revocations {
             validate::destination("devices", Some(&device)).map_err(|fault| fault.status())?;
             Ok(marker.mark(Command::Revoke(Revoke { device: decode_device(Some(device)) })))
         };
+        let numbers = Vec::from_iter(request.devices.iter().map(|it| it.device));
         let commands = request.devices.into_iter().map(command).collect();
-        Ok(v1::RevokeResponse {
-            results: self.propose_revocations(commands).await?,
-            ..Default::default()
-        })
+        let mut results = self.propose_revocations(commands).await?;
+        let has_user_tokens = self.replicas.supports(FormatFeature::UserTokens);
+        for (result, number) in results.iter_mut().zip(numbers) {
+            let is_applied = result.revoked_at_ms > 0;
+            result.covers_tokens_without_device = is_applied && (has_user_tokens || number == 0);
+        }
+        Ok(v1::RevokeResponse { results, ..Default::default() })
     }
 
     /// Proposes `Revoke` commands, and waits until their sessions have ended.
@@ -93,9 +97,13 @@ impl Revocations {
         let results = replies.into_iter().map(|reply| match reply {
             Ok(Reply::Revoked(RevokeReply { status, revoked_at_ms, sessions })) => {
                 let sessions = self.live_sessions(sessions);
-                let status = errors::item_status(status).into();
-                let count = u32::try_from(sessions.len()).unwrap_or(u32::MAX);
-                (revoke_response::Result { status, sessions: count, revoked_at_ms }, sessions)
+                let result = revoke_response::Result {
+                    status: errors::item_status(status).into(),
+                    sessions: u32::try_from(sessions.len()).unwrap_or(u32::MAX),
+                    revoked_at_ms,
+                    ..Default::default()
+                };
+                (result, sessions)
             }
             other => (v1::RevokeRequest::status_only_result(status_of(&other)), Vec::new()),
         });

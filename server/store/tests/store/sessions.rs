@@ -9,10 +9,12 @@ use switchboard_api::{
         unregister_request, user_service_client::UserServiceClient,
     },
 };
+use switchboard_engine::Formats;
+use switchboard_store::StoreConfig;
 
 use crate::harness::{
-    TestStore, assert_status, claim_with_token, device, forget_push_token, message, push_token,
-    single, start,
+    TestStore, assert_status, claim_with_token, config, device, forget_push_token, message,
+    push_token, single, start, start_configured,
 };
 use crate::retries::wait_until;
 
@@ -197,6 +199,43 @@ async fn a_user_has_16_devices_at_most() {
     assert_status(results[16].status, ItemStatus::Invalid);
     assert_eq!(store.locate(b"bob").await.devices, (1..=16).collect::<Vec<_>>());
     store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn from_format_11_on_a_revoked_device_takes_no_other_number_and_no_tab() {
+    for (newest, is_covered) in [(10, false), (11, true)] {
+        let dir = tempfile::tempdir().unwrap();
+        let config = StoreConfig { formats: Formats { oldest: 1, newest }, ..config(dir.path()) };
+        let mut store = start_configured(config).await.unwrap();
+        let (gateway_id, incarnation) = store.register("one", Kind::Gateway).await;
+        let mut users = UserServiceClient::new(store.channel.clone());
+        let devices = vec![device("ann", 0), device("bob", 2)];
+        let revoked = users.revoke(v1::RevokeRequest { devices, ..Default::default() }).await;
+        let [ann, bob] = revoked.unwrap().into_inner().results.try_into().unwrap();
+        assert!(ann.covers_tokens_without_device);
+        assert_eq!(bob.covers_tokens_without_device, is_covered);
+
+        let accepted = (ItemStatus::Ok, false);
+        let for_others = if is_covered { (ItemStatus::Fenced, true) } else { accepted };
+        for (number, tab_number, token_names_no_device, expected) in [
+            (2, 0, true, (ItemStatus::Fenced, false)),
+            (1, 0, true, for_others),
+            (0, 700, true, for_others),
+            (3, 0, false, accepted),
+        ] {
+            let item = claim_request::Item {
+                device: Some(device("bob", number)),
+                tab_number,
+                token_issued_at_ms: bob.revoked_at_ms,
+                token_names_no_device,
+                ..Default::default()
+            };
+            let request = v1::ClaimRequest { items: vec![item], gateway_id, incarnation };
+            let result = single(store.sessions.claim(request).await.unwrap().into_inner().results);
+            assert_eq!((result.status(), result.is_other_device_revoked), expected, "{number}");
+        }
+        store.server.shutdown().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -13,6 +13,8 @@ use crate::{
 };
 
 const ENCODED_BYTES: usize = 2 + 8;
+/// In an encoded date, which has only 63 bits.
+const COVERS_USER_TOKENS: u64 = 1 << 63;
 
 #[derive(Clone, Copy, Debug)]
 struct OldRevocation {
@@ -20,6 +22,8 @@ struct OldRevocation {
     device: u16,
     /// Tokens that were issued at this Unix time or earlier are revoked.
     date_ms: u64,
+    /// True if this revocation of one device also covers the tokens that name no device.
+    covers_user_tokens: bool,
 }
 
 impl OldRevocation {
@@ -27,17 +31,35 @@ impl OldRevocation {
         let is_addressed = self.device == device || self.device == ALL_DEVICES;
         is_addressed && issued_at_ms <= self.date_ms
     }
+
+    /// True if this revocation covers every token that `other` covers.
+    fn includes(self, other: Self) -> bool {
+        let covers_user_tokens = self.covers_user_tokens || self.device == ALL_DEVICES;
+        self.covers(other.device, other.date_ms)
+            && (covers_user_tokens || !other.covers_user_tokens)
+    }
+
+    fn sort_key(self) -> (u16, bool) {
+        (self.device, self.covers_user_tokens)
+    }
+
+    fn encode(self, out: &mut Vec<u8>) {
+        let flag = if self.covers_user_tokens { COVERS_USER_TOKENS } else { 0 };
+        out.put_u16_le(self.device);
+        out.put_u64_le(self.date_ms | flag);
+    }
 }
 
 fn read_revocations(encoded: &[u8]) -> impl Iterator<Item = OldRevocation> {
     let (revocations, _) = encoded.as_chunks::<ENCODED_BYTES>();
     revocations.iter().map(|&[low, high, date @ ..]| OldRevocation {
         device: u16::from_le_bytes([low, high]),
-        date_ms: u64::from_le_bytes(date),
+        date_ms: u64::from_le_bytes(date) & !COVERS_USER_TOKENS,
+        covers_user_tokens: u64::from_le_bytes(date) & COVERS_USER_TOKENS != 0,
     })
 }
 
-/// The encoded revocations of each user of a bucket: at most one for each device number, ascending.
+/// The encoded revocations of each user of a bucket: at most one for each sort key, ascending.
 #[derive(Clone, Default)]
 pub(super) struct OldRevocations(FieldTree);
 
@@ -56,20 +78,21 @@ impl OldRevocations {
         self.of_user(&device.user).any(|it| it.covers(device.device, issued_at_ms))
     }
 
-    fn add(&mut self, device: &DeviceId, date_ms: u64) {
-        if self.covers(device, date_ms) {
+    fn covers_user_token(&self, user: &[u8], issued_at_ms: u64) -> bool {
+        self.of_user(user).any(|it| it.covers_user_tokens && issued_at_ms <= it.date_ms)
+    }
+
+    fn add(&mut self, user: &[u8], new: OldRevocation) {
+        if self.of_user(user).any(|old| old.includes(new)) {
             return;
         }
-        let new = OldRevocation { device: device.device, date_ms };
-        let kept = self.of_user(&device.user).filter(|old| !new.covers(old.device, old.date_ms));
-        let mut revocations = Vec::from_iter(kept);
-        revocations.insert(revocations.partition_point(|old| old.device < new.device), new);
+        let mut revocations = Vec::from_iter(self.of_user(user).filter(|old| !new.includes(*old)));
+        revocations.insert(revocations.partition_point(|old| old.sort_key() < new.sort_key()), new);
         let mut encoded = Vec::with_capacity(revocations.len() * ENCODED_BYTES);
         for revocation in revocations {
-            encoded.put_u16_le(revocation.device);
-            encoded.put_u64_le(revocation.date_ms);
+            revocation.encode(&mut encoded);
         }
-        self.0 = self.0.change(&[(&device.user, Some(&encoded))]);
+        self.0 = self.0.change(&[(user, Some(&encoded))]);
     }
 
     pub(super) fn remove(&mut self, user: &[u8]) {
@@ -97,7 +120,7 @@ impl OldRevocations {
         let at = reader.offset();
         let count = reader.count(ENCODED_BYTES)?;
         let encoded = reader.bytes(count * ENCODED_BYTES)?;
-        if !read_revocations(&encoded).is_sorted_by(|a, b| a.device < b.device) {
+        if !read_revocations(&encoded).is_sorted_by(|a, b| a.sort_key() < b.sort_key()) {
             return Err(DecodeError::Range { what: "old revocations", at });
         }
         Ok(encoded)
@@ -116,8 +139,15 @@ impl OldRevocations {
 }
 
 impl AccessTable {
-    pub(in crate::state) fn add_old_revocation(&mut self, device: &DeviceId, date_ms: u64) {
-        self.bucket_mut(&device.user).old_revocations.add(device, date_ms);
+    pub(in crate::state) fn add_old_revocation(
+        &mut self,
+        device: &DeviceId,
+        date_ms: u64,
+        covers_user_tokens: bool,
+    ) {
+        let date_ms = date_ms.min(COVERS_USER_TOKENS - 1);
+        let new = OldRevocation { device: device.device, date_ms, covers_user_tokens };
+        self.bucket_mut(&device.user).old_revocations.add(&device.user, new);
     }
 
     /// True if an old revocation covers a token that was issued at the Unix time `issued_at_ms`.
@@ -127,5 +157,15 @@ impl AccessTable {
         issued_at_ms: u64,
     ) -> bool {
         self.bucket(&device.user).is_some_and(|it| it.old_revocations.covers(device, issued_at_ms))
+    }
+
+    /// Like [`Self::has_old_revocation`], for the revocations of single devices and a token that names
+    /// no device.
+    pub(in crate::state) fn has_old_user_token_revocation(
+        &self,
+        user: &[u8],
+        issued_at_ms: u64,
+    ) -> bool {
+        self.bucket(user).is_some_and(|it| it.old_revocations.covers_user_token(user, issued_at_ms))
     }
 }
