@@ -10,7 +10,7 @@ use switchboard_harness::RespClient;
 use crate::{
     cluster::{TestStores, fetch_message_ids, send},
     harness::{TestStore, device, start},
-    http_api::{BackEnd, assert_valid, create_back_end},
+    http_api::{BackEnd, assert_valid, create_back_end, send_request},
     resp_diagnosis::SLOW_SCRIPT,
     resp_steps::{split, start_with},
     retries::{wait_for, wait_until},
@@ -134,8 +134,9 @@ async fn keys_and_users_reach_only_the_callers_who_may_read_them() {
         assert_eq!(find(&load.json["slow_calls"], "command", "eval")["node"], 1);
     }
     let (viewer, _) = create_back_end(&store, &["cluster:read"]).await;
+    let headers = format!("Host: store\r\nAuthorization: Bearer {}", viewer.key);
     for path in ["/", "/metrics", "/v1/cluster", "/v1/cluster/overview"] {
-        let text = viewer.request("GET", path, "").await.text;
+        let text = send_request(viewer.store, ("GET", path), &headers, "").await.text;
         assert!(text.contains("shard") && !text.contains("secret-"), "{path}: {text}");
     }
     store.server.shutdown().await;
