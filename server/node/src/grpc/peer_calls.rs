@@ -2,6 +2,7 @@
 
 use std::{
     sync::Arc,
+    task::{Context, Poll},
     time::{Duration, Instant},
 };
 
@@ -34,6 +35,10 @@ use crate::{
     responses::{ResponseStream, StreamSender},
     store_node::StoreNode,
 };
+
+/// While a long message arrives, its sender gets an empty answer at this interval.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+const _: () = assert!(2 * PROGRESS_INTERVAL.as_millis() < limits::PEER_PING_INTERVAL.as_millis());
 
 pub(super) async fn answer_cell(
     store: Arc<StoreNode>,
@@ -68,8 +73,27 @@ pub(super) async fn open_exchange(
     let (answers, receiver) = mpsc::channel(limits::STREAM_RESPONSES_MAX);
     // A shutdown does not wait for this task, which must keep running until all client calls are
     // answered: those calls depend on traffic between nodes.
-    tokio::spawn(serve_exchange(store, first, calls, answers));
+    tokio::spawn(serve_exchange(store, first, mark_progress(calls), answers));
     Ok(ResponseStream::new(receiver))
+}
+
+/// Inserts a message without calls if a further part of a long message has arrived. The answer to it
+/// keeps the sender from pinging. On a slow link, a ping would time out behind the long message, and
+/// the sender would begin again and again.
+///
+/// Each part wakes the task. Any other wake-up costs at most one needless answer.
+fn mark_progress(mut messages: IncomingMessages<PeerCalls>) -> IncomingMessages<PeerCalls> {
+    let mut last_message_at = tokio::time::Instant::now();
+    let next_message = move |context: &mut Context<'_>| {
+        let next = match messages.poll_next_unpin(context) {
+            Poll::Ready(next) => next,
+            Poll::Pending if last_message_at.elapsed() < PROGRESS_INTERVAL => return Poll::Pending,
+            Poll::Pending => Some(Ok(PeerCalls::default())),
+        };
+        last_message_at = tokio::time::Instant::now();
+        Poll::Ready(next)
+    };
+    futures::stream::poll_fn(next_message).boxed()
 }
 
 /// Serves a stream until the other node ends it, this node stops, or the other node is removed from
@@ -164,6 +188,10 @@ async fn answer_calls(
             }
             message = messages.try_next(), if in_flight.len() < limits::LINK_CALLS_MAX => {
                 match message {
+                    Ok(Some(message)) if message.calls.is_empty() => {
+                        // If the queue is full, the sender has answers to read anyway.
+                        let _ = answers.try_send(Ok(PeerAnswers::default().encode_to_vec().into()));
+                    }
                     Ok(Some(message)) => next = Some(message.calls),
                     Ok(None) | Err(_) => return,
                 }
@@ -385,6 +413,20 @@ mod tests {
     use tokio::task::coop::{consume_budget, has_budget_remaining};
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_sender_of_a_long_message_hears_of_its_progress_only_while_parts_arrive() {
+        let long_message = async {
+            for _part in 0..3 {
+                tokio::time::sleep(PROGRESS_INTERVAL).await;
+            }
+            std::future::pending().await
+        };
+        let messages = mark_progress(futures::stream::once(long_message).boxed());
+        let end = tokio::time::sleep(100 * PROGRESS_INTERVAL);
+        let marks: Vec<_> = messages.take_until(end).try_collect().await.unwrap();
+        assert_eq!(marks, vec![PeerCalls::default(); 3]);
+    }
 
     #[tokio::test]
     async fn a_call_is_queued_at_once_when_the_task_is_busy() {
