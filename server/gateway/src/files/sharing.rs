@@ -80,15 +80,14 @@ impl FileService {
         if !self.takes_files {
             return Err(FileRequestError::NoStorage);
         }
-        self.check_sharing().await
+        if self.expects_sign_ins() { self.check_sharing().await } else { Ok(()) }
     }
 
     /// Fails if a live gateway uses another storage.
     pub(super) async fn check_sharing(&self) -> Result<(), FileRequestError> {
         let gateways = self.records.client.watch_gateways(Kind::Gateway).borrow().clone();
         let complete = self.sign_ins.complete.lock().clone();
-        if Arc::ptr_eq(&gateways, &complete) || !has_several(&gateways) || !self.expects_sign_ins()
-        {
+        if Arc::ptr_eq(&gateways, &complete) || !has_several(&gateways) {
             return Ok(());
         }
         let known: foldhash::HashSet<_> = complete.iter().map(incarnation_of).collect();
