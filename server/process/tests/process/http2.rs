@@ -266,6 +266,7 @@ async fn our_client_keeps_a_connection_with_many_small_unread_responses() {
         server.0.read_exact(&mut [0; 24]).await.unwrap();
         server.write(&frame(SETTINGS, 0, 0, &[])).await;
         server.read_until(|it| it.kind == HEADERS).await;
+        server.write(&frame(SETTINGS, END_STREAM, 0, &[])).await;
         // The status 200, from the static table.
         server.write(&frame(HEADERS, END_HEADERS, 1, &[0x88])).await;
         server.write(&frame(DATA, 0, 1, &encode_message(&[])).repeat(RESPONSES)).await;

@@ -81,7 +81,7 @@ async fn the_slow_script_of_a_pipeline_is_named_also_if_another_node_runs_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn memory_usage_is_what_a_value_adds_to_the_used_memory() {
+async fn memory_usage_is_what_a_value_adds_to_the_used_memory_and_a_large_string_counts_too() {
     let (_dir, store) = start_with(|_| {}).await;
     let mut client = RespClient::connect(&store).await;
     for (key, write) in [
@@ -94,7 +94,11 @@ async fn memory_usage_is_what_a_value_adds_to_the_used_memory() {
         client.call(&write).await;
         let growth = read_number(&mut client, "used_memory").await - before;
         let usage: u64 = client.call(&format!("MEMORY USAGE {key}")).await.parse().unwrap();
-        assert!(usage.abs_diff(growth) <= 16, "{key}: {usage}, but the memory grew by {growth}");
+        let disk_bytes = if key == "large" { 50_000 } else { 0 };
+        assert!(
+            usage.abs_diff(growth + disk_bytes) <= 16,
+            "{key}: {usage}, but the memory grew by {growth}"
+        );
     }
     split(&connect(&store), 2).await;
     let usage = client.call("MEMORY USAGE small").await;
@@ -146,6 +150,59 @@ async fn the_list_of_clients_has_the_last_command_and_the_count_of_each() {
         assert!(line.contains(&format!(" cmd={command} ")), "{line}");
         assert!(line.ends_with(&format!(" tot-cmds={count}")), "{line}");
     }
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_are_listed_by_type_or_by_id() {
+    let (_dir, store) = start_with(|_| {}).await;
+    let mut operator = RespClient::connect(&store).await;
+    let mut subscriber = RespClient::connect(&store).await;
+    let own_id = operator.call("CLIENT ID").await;
+    let id = subscriber.call("CLIENT ID").await;
+    subscriber.call("PSUBSCRIBE news*").await;
+    for (filter, expected) in [
+        ("TYPE normal".to_owned(), vec![&own_id]),
+        ("type PUBSUB".to_owned(), vec![&id]),
+        ("TYPE replica".to_owned(), vec![]),
+        (format!("ID {id} 0"), vec![&id]),
+        (format!("ID {own_id} {id}"), vec![&own_id, &id]),
+    ] {
+        let list = operator.call(&format!("CLIENT LIST {filter}")).await;
+        let ids = list.split_terminator("\\n").map(|line| read_field(line, "id"));
+        assert_eq!(Vec::from_iter(ids), expected, "{filter}: {list}");
+    }
+    let steps = "CLIENT LIST TYPE odd => -ERR Unknown client type 'odd'
+                 CLIENT LIST ID one => -ERR Invalid client ID
+                 CLIENT LIST ID => -ERR syntax error
+                 CLIENT LIST TYPE normal pubsub => -ERR syntax error";
+    operator.expect(steps).await;
+    store.server.shutdown().await;
+}
+
+fn read_field<'a>(line: &'a str, name: &str) -> &'a str {
+    let value = line.split(' ').find_map(|field| field.strip_prefix(name)?.strip_prefix('='));
+    value.unwrap_or_else(|| panic!("no `{name}` in {line}"))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_line_of_a_client_has_its_state_and_the_numbers_that_redis_py_reads() {
+    const NUMBERS: &str =
+        "id age idle db sub psub multi qbuf qbuf-free obl argv-mem oll omem tot-mem";
+    let (_dir, store) = start_with(|_| {}).await;
+    let mut subscriber = RespClient::connect(&store).await;
+    subscriber.call("SUBSCRIBE news").await;
+    let mut writer = RespClient::connect(&store).await;
+    writer.expect("MULTI => OK\nSET a 1 => QUEUED\nSET b 2 => QUEUED").await;
+    let mut operator = RespClient::connect(&store).await;
+    let info = operator.call("CLIENT INFO").await;
+    for name in NUMBERS.split(' ') {
+        assert!(read_field(&info, name).parse::<i64>().is_ok(), "{name}: {info}");
+    }
+    let list = operator.call("CLIENT LIST").await;
+    let read_state = |line| ["flags", "sub", "psub", "multi"].map(|name| read_field(line, name));
+    let states = Vec::from_iter(list.split_terminator("\\n").map(read_state));
+    assert_eq!(states, [["P", "1", "0", "-1"], ["x", "0", "0", "2"], ["N", "0", "0", "-1"]]);
     store.server.shutdown().await;
 }
 
