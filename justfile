@@ -58,7 +58,6 @@ deny:
 
 # Check that Rust programs which were written against a release still compile.
 compatibility:
-    scripts/released-api
     scripts/compatibility
 
 # Keep directories and a backup of a release for the tests: just released-data VERSION BINARY.

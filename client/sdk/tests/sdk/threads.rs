@@ -1,4 +1,4 @@
-//! Only the compiler knows which types are `Send` and `Sync`, so `scripts/released-api` cannot check it.
+//! Public types stay `Send` and `Sync`. A private field could change that unnoticed.
 
 use switchboard_sdk::{Client, ClientOptions, Error};
 
