@@ -49,9 +49,9 @@ fn accept_any_token_lets_a_stranger_in_only_until_the_gateway_has_a_key() {
         gateway.env("SWITCHBOARD_ACCEPT_ANY_TOKEN", "true");
         let gateway = start_ready(gateway);
         let address = gateway.address("gateway-tcp").unwrap().to_string();
-        let bob = ["device", "--as", "bob", "--gateway", &address, "recv"];
-        assert_eq!(run(bob).status.success(), admits_strangers);
-        run_successfully([&bob[..], &["--token", token.trim()]].concat());
+        let bob = ["device", "--as", "bob", "--gateway", &address];
+        assert_eq!(run([&bob[..], &["recv"]].concat()).status.success(), admits_strangers);
+        run_successfully([&bob[..], &["--token", token.trim(), "recv"]].concat());
         if admits_strangers {
             gateway.wait_for_message("can log in as any user");
         }

@@ -53,8 +53,10 @@ impl FileSite {
         self.run_device("alice", gateway, &["send", "bob", "--file", &self.path(name)])
     }
 
+    /// Bob saves all files that he has got.
     fn save(&self, gateway: &TestProcess) -> Output {
-        self.run_device("bob", gateway, &["recv", "--save-to", &self.path("saved")])
+        expect_success(&self.run_device("bob", gateway, &["recv"]));
+        self.run_device("bob", gateway, &["history", "alice", "--save-to", &self.path("saved")])
     }
 
     #[track_caller]
@@ -74,18 +76,26 @@ fn expect_error(output: &Output, part: &str) {
     assert!(!output.status.success() && text(&output.stderr).contains(part), "{output:?}");
 }
 
+/// A gateway learns of another one a moment after that one is ready.
+fn wait_for_refusal(request: impl Fn() -> Output) {
+    wait_until("the gateway names another storage as the cause", || {
+        let output = request();
+        !output.status.success() && text(&output.stderr).contains(NOT_SHARED)
+    });
+}
+
 #[test]
 fn the_default_folder_takes_no_file_but_those_in_it_stay_readable() {
     let site = FileSite::start();
     let mut gateway = site.start_gateway("one", &[(DIRECTORY, "attachments")]);
-    expect_success(&site.save(&gateway));
+    expect_success(&site.run_device("bob", &gateway, &["recv"]));
     expect_success(&site.send(&gateway, "old"));
     gateway.terminate().unwrap();
 
     let gateway = site.start_gateway("one", &[]);
     site.assert_fetched(&gateway, "old");
     expect_error(&site.send(&gateway, "new"), "set `attachments.directory`");
-    expect_error(&site.run_device("bob", &gateway, &["backup"]), "set `attachments.directory`");
+    expect_error(&site.run_device("bob", &gateway, &["backup"]), "refused the backup");
     wait_until("the operator sees the cause", || {
         let status = run(["cluster", "status", &store_flag(&site.store)]);
         text(&status.stderr).contains("`attachments.directory`")
@@ -96,12 +106,12 @@ fn the_default_folder_takes_no_file_but_those_in_it_stay_readable() {
 fn a_service_takes_files_only_while_all_gateways_use_its_folder() {
     let site = FileSite::start();
     let one = site.start_gateway("one", &[("STATE_DIRECTORY", &site.path("one"))]);
-    expect_success(&site.save(&one));
+    expect_success(&site.run_device("bob", &one, &["recv"]));
     expect_success(&site.send(&one, "alone"));
 
     let mut two = site.start_gateway("two", &[("STATE_DIRECTORY", &site.path("two"))]);
-    expect_error(&site.save(&two), NOT_SHARED);
-    expect_error(&site.send(&one, "apart"), NOT_SHARED);
+    wait_for_refusal(|| site.save(&two));
+    wait_for_refusal(|| site.send(&one, "apart"));
     two.terminate().unwrap();
 
     let shared = site.path("one/attachments");
@@ -113,5 +123,5 @@ fn a_service_takes_files_only_while_all_gateways_use_its_folder() {
 
     // What a gateway has used before its restart proves nothing.
     let _two = site.start_gateway("two", &[(DIRECTORY, "elsewhere")]);
-    expect_error(&site.send(&one, "moved"), NOT_SHARED);
+    wait_for_refusal(|| site.send(&one, "moved"));
 }
