@@ -139,8 +139,9 @@ init_cluster() {
 # Starts a chat and a gateway for `stores`.
 start_chat_and_gateway() {
   start chat "$binary" chat --store "$stores" --name chat-1 --listen 127.0.0.1:0 --http 127.0.0.1:0
-  start gateway "$binary" gateway --store "$stores" --name gateway-1 --listen 127.0.0.1:0 \
-    --listen-tcp 127.0.0.1:0 --listen-ws 127.0.0.1:0 --http 127.0.0.1:0 --accept-any-token
+  # The binary may be release 0.8.0, which ignores this variable, but refuses the flag.
+  start gateway env SWITCHBOARD_ACCEPT_ANY_TOKEN=true "$binary" gateway --store "$stores" --name gateway-1 \
+    --listen 127.0.0.1:0 --listen-tcp 127.0.0.1:0 --listen-ws 127.0.0.1:0 --http 127.0.0.1:0
   wait_for chat '^ready'
   wait_for gateway '^ready'
 }

@@ -1,4 +1,4 @@
-//! Directories that release 0.3.0 has written, and how a new store differs from them.
+//! Directories that earlier releases have written, and how a new store differs from them.
 
 use std::{path::Path, process::Command, sync::Arc};
 
@@ -9,15 +9,17 @@ use super::{
     values::{SECOND, start},
 };
 
-const ARCHIVE: &str = "tests/engine/store/released/stores-0.3.tar.gz";
+/// `scripts/released-data` makes the archive of a release.
+const RELEASES: [&str; 2] = ["0.3", "0.8"];
 /// In `mapped-killed`, only the mapped tail has the writes after the checkpoint.
 const DIRS: [&str; 4] = ["synced-closed", "synced-killed", "mapped-closed", "mapped-killed"];
 /// Each has the same writes and a message. A checkpoint was taken between them.
 const NAMESPACES: [&str; 2] = ["checkpoint", "log"];
 
-fn unpack_stores() -> tempfile::TempDir {
+fn unpack_stores(release: &str) -> tempfile::TempDir {
     let root = tempfile::tempdir().unwrap();
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(ARCHIVE);
+    let archive = format!("tests/engine/store/released/stores-{release}.tar.gz");
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(archive);
     let tar = Command::new("tar").arg("-xzf").arg(archive).current_dir(&root).status();
     assert!(tar.unwrap().success());
     root
@@ -44,20 +46,27 @@ fn check_contents(store: &Store) {
     assert_eq!(fetch_bodies(store, &DeviceId::new("bob", 1)), NAMESPACES);
 }
 
+fn check_store_opens_whole(dir: &Path, durability: Durability) {
+    let options = options();
+    check_contents(&Store::open_read_only(dir, options.clone()).unwrap());
+    let store = Store::open_with(dir, options.clone(), durability).unwrap();
+    check_contents(&store);
+    assert!(store.directory().locate("carol").unwrap().is_empty(), "her tab has ended");
+    let old = store.values().in_namespace("log").get("count").unwrap().unwrap();
+    assert!(store.put("new", "v", None).unwrap() > old.version());
+    store.compact().unwrap();
+    store.close().unwrap();
+    check_contents(&Store::open(dir, options).unwrap());
+}
+
 #[test]
 fn closed_and_killed_stores_open_whole_in_both_durabilities() {
-    for durability in [Durability::Synced, Durability::Mapped] {
-        let root = unpack_stores();
-        let options = options();
-        for dir in DIRS.map(|name| root.path().join(name)) {
-            check_contents(&Store::open_read_only(&dir, options.clone()).unwrap());
-            let store = Store::open_with(&dir, options.clone(), durability).unwrap();
-            check_contents(&store);
-            let old = store.values().in_namespace("log").get("count").unwrap().unwrap();
-            assert!(store.put("new", "v", None).unwrap() > old.version());
-            store.compact().unwrap();
-            store.close().unwrap();
-            check_contents(&Store::open(&dir, options.clone()).unwrap());
+    for release in RELEASES {
+        for durability in [Durability::Synced, Durability::Mapped] {
+            let root = unpack_stores(release);
+            for name in DIRS {
+                check_store_opens_whole(&root.path().join(name), durability);
+            }
         }
     }
 }
@@ -79,7 +88,7 @@ fn in_a_new_store_an_id_is_a_repeat_only_for_the_same_recipient() {
 
 #[test]
 fn an_old_store_keeps_its_format_until_the_first_write_of_its_directory() {
-    let root = unpack_stores();
+    let root = unpack_stores("0.3");
     let store = Store::open(root.path().join(DIRS[0]), options()).unwrap();
     assert_eq!(count_stored_notices(&store, 1_000), 1);
     store.directory().send(("ann", 1), 1, "bob", "hello").unwrap();

@@ -285,14 +285,14 @@ fn assert_serves_in_format(node: &TestProcess, format: u32) {
 }
 
 /// `released/backups.tar.gz` has a backup in the newest format of each release. That of format 6 is the
-/// one in `directories-0.4.tar.gz`. `scripts/released-backup` has made the others.
+/// one in `directories-0.4.tar.gz`. `scripts/released-data` has made the others.
 #[test]
 fn the_backups_of_every_release_restore_onto_one_node_and_as_a_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let mut unpack = Command::new("tar");
     unpack.arg("-xzf").arg(released_folder().join("backups.tar.gz")).arg("-C").arg(dir.path());
     assert!(unpack.status().unwrap().success());
-    for format in [1, 3, 5, 6, 7, 8, 9] {
+    for format in [1, 3, 5, 6, 7, 8, 9, 10] {
         let file = dir.path().join(format!("format-{format}.sbb"));
         let out = dir.path().join(format!("out-{format}"));
         let cluster = RestoredDirectories::create(&file, out, 3, "--zone 1=a,2=b,3=c");
