@@ -3,12 +3,13 @@
 use std::{
     fs,
     path::{Path, PathBuf},
-    process::Command,
 };
 
 use switchboard_harness::{TestProcess, ask_redis, wait_until};
 
-use crate::support::{binary, command, single_store_args, start_ready, write_store_config};
+use crate::support::{
+    binary, build_preloaded_library, command, single_store_args, start_ready, write_store_config,
+};
 
 /// Replaces `pwrite64`. The macro `REFUSAL` gives the error of a write, or 0.
 const LIBRARY: &str = r#"
@@ -43,12 +44,7 @@ ssize_t pwrite64(int file, const void *bytes, size_t count, off64_t offset) {
 "#;
 
 fn build_library(dir: &Path, refusal: &str) -> PathBuf {
-    let [source, library] = ["refusing.c", "refusing.so"].map(|name| dir.join(name));
-    fs::write(&source, format!("#define REFUSAL ({refusal})\n{LIBRARY}")).unwrap();
-    let mut compile = Command::new("cc");
-    compile.args(["-shared", "-fPIC", "-o"]).args([&library, &source]).arg("-ldl");
-    assert!(compile.status().unwrap().success());
-    library
+    build_preloaded_library(dir, &format!("#define REFUSAL ({refusal})\n{LIBRARY}"))
 }
 
 fn start_refusing(dir: &Path, refusal: &str) -> TestProcess {

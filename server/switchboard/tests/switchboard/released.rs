@@ -14,6 +14,7 @@ use std::process::Command;
 use serde_json::Value;
 use switchboard_harness::{TestProcess, dev_args, wait_until};
 
+use crate::earlier_date::run_on_date;
 use crate::support::{run_successfully, start_process};
 
 type Items = BTreeSet<String>;
@@ -191,6 +192,11 @@ fn routes_metrics_and_json() {
 
 #[test]
 fn data_directory() {
+    // The day after the archive was made: 2026-12-22.
+    run_on_date(1_797_897_600, "released::data_directory", check_data_directory);
+}
+
+fn check_data_directory() {
     let archive = released_folder().join("data.tar.gz");
     let data = tempfile::tempdir().unwrap();
     let tar = |args: &[&str]| {

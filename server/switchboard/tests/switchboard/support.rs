@@ -224,6 +224,18 @@ pub(crate) fn run_successfully(args: impl IntoIterator<Item = impl AsRef<OsStr>>
     stdout
 }
 
+/// Compiles C code into a library for `LD_PRELOAD`, in a new folder below `dir`.
+pub(crate) fn build_preloaded_library(dir: &Path, code: &str) -> PathBuf {
+    let folder = tempfile::tempdir_in(dir).unwrap().keep();
+    let source = folder.join("library.c");
+    let library = folder.join("library.so");
+    std::fs::write(&source, code).unwrap();
+    let mut compile = Command::new("cc");
+    compile.args(["-shared", "-fPIC", "-o"]).args([&library, &source]).arg("-ldl");
+    assert!(compile.status().unwrap().success());
+    library
+}
+
 /// Converts a process's output to a string.
 pub(crate) fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()

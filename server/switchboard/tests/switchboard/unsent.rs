@@ -5,6 +5,7 @@ use std::{fs, net::TcpListener, path::Path, process::Command};
 use switchboard_harness::{Signal, parse_json, wait_until};
 
 use crate::{
+    earlier_date::run_on_date,
     encrypted_devices::LinkedDevices,
     support::{DevServer, run, run_successfully, start_process, text},
 };
@@ -245,6 +246,12 @@ fn prepare_accounts(devices: &LinkedDevices) {
 
 #[test]
 fn the_devices_and_the_backup_of_release_0_3_open_whole() {
+    let name = "unsent::the_devices_and_the_backup_of_release_0_3_open_whole";
+    // The day after the archive was made: 2026-12-30.
+    run_on_date(1_798_588_800, name, check_accounts_of_release_0_3);
+}
+
+fn check_accounts_of_release_0_3() {
     let devices = open_archive("accounts-0.3.tar.gz", prepare_accounts);
     let key = fs::read_to_string(devices.path("key")).unwrap();
     let history = devices.lines("bob", &["history", "alice"]);
@@ -273,6 +280,12 @@ fn prepare_timers(devices: &LinkedDevices) {
 
 #[test]
 fn the_timers_the_queued_file_and_the_backup_of_release_0_4_open_whole() {
+    let name = "unsent::the_timers_the_queued_file_and_the_backup_of_release_0_4_open_whole";
+    // The day after the archive was made: 2026-12-31.
+    run_on_date(1_798_675_200, name, check_timers_of_release_0_4);
+}
+
+fn check_timers_of_release_0_4() {
     let devices = open_archive("accounts-0.4.tar.gz", prepare_timers);
     let key = fs::read_to_string(devices.path("key")).unwrap();
     let expiry_ms = devices.expiry_ms("bob", "it runs").unwrap();
