@@ -70,9 +70,9 @@ pub(crate) const RESP_QUEUE_ENTRIES_KEPT: usize = 64;
 pub(crate) const RESP_REQUEST_BYTES_MAX: usize = 256 << 10;
 /// No executor takes a step that reads more. All that it has read stays in memory until its end.
 pub(crate) const RESP_STEP_READ_BYTES_MAX: usize = 64 << 20;
-/// No executor takes a step with more keys. Each takes several hundred bytes of memory until the
-/// commit, and a replica applies all of them without a pause.
-pub(crate) const RESP_STEP_KEYS_MAX: usize = 131_072;
+/// No executor takes a step with more keys, unless the step is as short as those of format 10. Each
+/// key takes several hundred bytes of memory until the commit, and a replica applies all without a pause.
+pub(crate) const RESP_STEP_KEYS_MAX: usize = 65_536;
 /// Maximum number of keys that a connection watches.
 pub(crate) const RESP_WATCHED_KEYS_MAX: usize = 16_384;
 /// Subscriptions and watched keys take at most the memory of clients divided by this number.

@@ -5,7 +5,10 @@ pub(crate) mod call;
 pub(crate) mod encoding;
 pub(crate) mod reply_room;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, HashSet},
+    sync::Arc,
+};
 
 use bytes::BytesMut;
 use switchboard_engine::{ValueKey, steps::NOT_ABSENT};
@@ -16,7 +19,7 @@ use self::call::StepCall;
 use crate::{
     RespError, RespReply,
     keyspace::{Keyspace, ValueSource, name_key},
-    limits::RESP_COMMAND_BYTES_MAX,
+    limits::{RESP_COMMAND_BYTES_MAX, RESP_STEP_KEYS_MAX},
     lua::run_in_turns,
     replies::ReplyWriter,
     results::RespResult,
@@ -118,7 +121,19 @@ impl RespStep {
 
     /// Sources are not logged. They count only where a request could not carry them.
     pub(crate) fn fits_one_entry(&self, placement: KeyPlacement) -> bool {
-        self.size() - self.source_bytes().min(SHORT_STEP_BYTES_MAX) <= placement.step_bytes_max()
+        let bytes = self.size() - self.source_bytes().min(SHORT_STEP_BYTES_MAX);
+        bytes <= SHORT_STEP_BYTES_MAX
+            || (bytes <= placement.step_bytes_max() && !self.has_too_many_keys())
+    }
+
+    /// Spares the leader the work on a step that it would not take.
+    fn has_too_many_keys(&self) -> bool {
+        if self.keys().count() <= RESP_STEP_KEYS_MAX {
+            return false;
+        }
+        let mut seen = HashSet::new();
+        let mut different_keys = self.keys().filter(|key| seen.insert(*key));
+        different_keys.nth(RESP_STEP_KEYS_MAX).is_some()
     }
 
     pub(crate) fn has_script(&self) -> bool {

@@ -304,8 +304,8 @@ impl StepRouter {
             return Err(errors::not_yet("this node has not heard of the cluster's format yet"));
         }
         let decoder = if placement.has_executors { self.decoder.get() } else { None };
-        let steps = decoder.and_then(|decode| decode(request.steps, placement));
-        let steps = steps.ok_or_else(errors::unknown_peer_call)?;
+        let decode = *decoder.ok_or_else(errors::unknown_peer_call)?;
+        let steps = decode_steps(decode, request.steps, placement).await?;
         steps.limit_replies(&self.forwarded_steps, request.reply_bytes_max);
         if request.leader_publishes {
             steps.publish_through(&self.client_news);
@@ -339,6 +339,21 @@ impl StepRouter {
             longest_step,
         })
     }
+}
+
+/// A large step is decoded on a thread, so that it delays no heartbeat. Other steps do not yield, which
+/// keeps them in the order of their arrival.
+async fn decode_steps(
+    decode: StepDecoder,
+    bytes: Bytes,
+    placement: KeyPlacement,
+) -> Result<Arc<dyn ClientSteps>, Status> {
+    let steps = if bytes.len() > SHORT_STEP_BYTES_MAX {
+        tokio::task::spawn_blocking(move || decode(bytes, placement)).await.unwrap_or_default()
+    } else {
+        decode(bytes, placement)
+    };
+    steps.ok_or_else(errors::unknown_peer_call)
 }
 
 fn add_split_losses(losses: impl IntoIterator<Item = v1::SplitLoss>) -> v1::SplitLoss {

@@ -19,7 +19,7 @@ use switchboard_node::{
 use switchboard_process::budget::{BudgetShare, Charge, ClientAccount};
 use switchboard_raft::{
     executor::{AfterCommit, CommitCertainty, StepAnswer, StepBatch, StepRefusal, StepTime},
-    limits::STEP_REPLY_BYTES_MAX,
+    limits::{SHORT_STEP_BYTES_MAX, STEP_REPLY_BYTES_MAX},
 };
 use tokio::runtime::Handle;
 
@@ -238,7 +238,9 @@ impl ClientSteps for RespBatch {
 }
 
 fn is_too_large(effects: &PendingEffects, placement: KeyPlacement) -> bool {
-    effects.encoded_len() > placement.step_bytes_max() || effects.key_count() > RESP_STEP_KEYS_MAX
+    let bytes = effects.encoded_len();
+    bytes > SHORT_STEP_BYTES_MAX
+        && (bytes > placement.step_bytes_max() || effects.key_count() > RESP_STEP_KEYS_MAX)
 }
 
 /// Counts a step that is atomic only as long as there is one shard.

@@ -103,6 +103,20 @@ async fn a_transaction_whose_effects_or_replies_pass_the_limit_writes_nothing() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_large_write_on_too_many_keys_is_refused() {
+    let (_dir, store) = start_with(|_| {}).await;
+    let mut client = RespClient::connect(&store).await;
+    let keys = Vec::from_iter((0..=65_536).map(|n| format!("{n:020}")));
+    let mut words: Vec<&[u8]> = vec![b"MSET"];
+    for key in &keys {
+        words.extend([key.as_bytes(), b"x"]);
+    }
+    assert_names_the_limit(&client.call_with(&words).await);
+    client.expect("DBSIZE => 0").await;
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn deletions_and_reads_beyond_the_limit_go_key_by_key() {
     let (_dir, store) = start_with(|_| {}).await;
     let mut client = RespClient::connect(&store).await;
