@@ -100,6 +100,17 @@ impl Replicas {
         2 * voters.iter().filter(is_reached).count() > voters.len()
     }
 
+    /// True if neither a majority nor a leader of its shards has accepted this node. After a restart,
+    /// an open link proves nothing: the former leader's address may belong to another cluster.
+    pub(crate) fn is_isolated(&self) -> bool {
+        let is_led = |group: &Arc<Group>| match group.leader() {
+            Some(leader) if leader == self.node_id() => !self.has_lost_majority(group),
+            Some(leader) => self.peers.can_reach(leader),
+            None => false,
+        };
+        !self.reaches_meta_majority() && !self.shard_replicas().iter().any(is_led)
+    }
+
     /// The replication layer.
     pub fn raft(&self) -> &Node {
         &self.raft

@@ -27,7 +27,8 @@ rpc_table! {
     // Which node leads each shard.
     ClusterService::ShardMap for [Gateway, Chat, Application, Operator] {
         serve: Ok(v1::ShardMapResponse {
-            is_unavailable: store.health.explain_failed_check().is_some(),
+            is_unavailable: store.replicas.is_isolated()
+                || store.health.explain_failed_check().is_some(),
             ..store.shard_map.current_shard_map()
         }),
     }

@@ -4,7 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
-use switchboard_harness::{TestProcess, parse_json, wait_until};
+use switchboard_harness::{TIMEOUT, TestProcess, parse_json, wait_until};
+use switchboard_sdk::{Client, ClientOptions};
+use tokio::runtime::Runtime;
 
 use crate::last_copies::{data_of, expect_reply, has_alarm, restore, salvage};
 use crate::support::{
@@ -22,7 +24,11 @@ struct RestoredBesideOld {
 
 impl RestoredBesideOld {
     fn start(dir: &Path, flags: &[&str]) -> Self {
-        let [mut first, mut second, mut third] = start_nodes(dir, 1);
+        Self::replace(start_nodes(dir, 1), dir, flags)
+    }
+
+    fn replace(nodes: [TestProcess; 3], dir: &Path, flags: &[&str]) -> Self {
+        let [mut first, mut second, mut third] = nodes;
         expect_reply(&first, "SET session alice", "+OK");
         wait_until("all nodes have it", || operate(&first, "shard compare").status.success());
         // An orderly stop saves which entries are committed, so the last write is known.
@@ -37,12 +43,42 @@ impl RestoredBesideOld {
         fs::rename(&data, dir.join("before")).unwrap();
         restore(&file, &data);
 
-        let mut store = command(["store"]);
-        for flag in ["--node-id", "--data", "--listen", "--http", "--listen-resp"] {
-            store.args([flag, &first.arg(flag)]);
-        }
-        store.args(flags);
-        Self { restored: start_ready(store), old: [second, third], old_cluster_id }
+        Self { restored: start_in_place_of(&first, flags), old: [second, third], old_cluster_id }
+    }
+}
+
+fn start_in_place_of(node: &TestProcess, flags: &[&str]) -> TestProcess {
+    let mut store = command(["store"]);
+    for flag in ["--node-id", "--data", "--listen", "--http", "--listen-resp"] {
+        store.args([flag, &node.arg(flag)]);
+    }
+    store.args(flags);
+    start_ready(store)
+}
+
+/// A program with the SDK that keeps running.
+struct RunningProgram {
+    client: Client,
+    runtime: Runtime,
+}
+
+impl RunningProgram {
+    fn start(addresses: &[String]) -> Self {
+        let runtime = Runtime::new().unwrap();
+        let client = runtime.block_on(async {
+            let client = Client::connect(addresses, ClientOptions::default()).unwrap();
+            client.ready(TIMEOUT).await.unwrap();
+            client
+        });
+        Self { client, runtime }
+    }
+
+    #[track_caller]
+    fn wait_until_exists(&self, key: &str, exists: bool) {
+        wait_until(&format!("the program finds `{key}`: {exists}"), || {
+            let read = self.runtime.block_on(self.client.values().get(key));
+            read.is_ok_and(|value| value.is_some() == exists)
+        });
     }
 }
 
@@ -135,6 +171,47 @@ fn an_old_cluster_and_a_restored_one_with_members_both_raise_an_alarm() {
 
     drop(old);
     wait_until("the alarm ends", || !has_alarm(&restored, "claimed"));
+}
+
+#[test]
+fn a_client_returns_from_an_empty_node_that_has_answered_first() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut nodes = start_nodes(dir.path(), 1);
+    expect_reply(&nodes[0], "SET session alice", "+OK");
+    let program = RunningProgram::start(&nodes.each_ref().map(|node| node.arg("--listen")));
+    program.wait_until_exists("session", true);
+    for node in &mut nodes {
+        node.kill().unwrap();
+    }
+    fs::remove_dir_all(data_of(&nodes[0])).unwrap();
+    let _empty = start_in_place_of(&nodes[0], &["--single"]);
+    program.wait_until_exists("session", false);
+
+    for node in &mut nodes[1..] {
+        node.respawn().unwrap();
+    }
+    program.wait_until_exists("session", true);
+}
+
+#[test]
+fn one_old_node_makes_no_tie_and_a_client_returns_when_the_restore_is_given_up() {
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = start_nodes(dir.path(), 1);
+    let addresses = nodes.each_ref().map(|node| node.arg("--listen"));
+    let program = RunningProgram::start(&addresses);
+    let RestoredBesideOld { mut restored, mut old, old_cluster_id } =
+        RestoredBesideOld::replace(nodes, dir.path(), &[]);
+    expect_reply(&restored, "SET later bob", "+OK");
+    program.wait_until_exists("later", true);
+
+    old[0].respawn().unwrap();
+    wait_for_refusal(&old[0], &old_cluster_id);
+    RunningProgram::start(&addresses).wait_until_exists("later", true);
+
+    old[1].respawn().unwrap();
+    restored.kill().unwrap();
+    program.wait_until_exists("later", false);
+    program.wait_until_exists("session", true);
 }
 
 fn back_up(node: &TestProcess, target: &Path, flags: &[&str]) -> Output {
