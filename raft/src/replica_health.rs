@@ -161,7 +161,8 @@ impl ReplicaHealth {
         }
         let pending = self.shard.begin_state_hash();
         let imports = self.shard.import_count();
-        let slot = scopeguard::guard(self.digest.clone(), |slot| slot.lock().is_hashing = false);
+        let slot =
+            std::mem::DropGuard::new(self.digest.clone(), |slot| slot.lock().is_hashing = false);
         self.tasks.start_once("state_hash", async move {
             let (at, hash) = tasks::run_or_panic(move || pending.finish()).await;
             slot.lock().latest = Some((StateDigest { index: at.index, hash }, imports));

@@ -125,7 +125,7 @@ impl ClientCore {
             shard_map: watch::Sender::new(None),
         });
         let watcher = ShardMapWatcher::new(core.clone(), nodes);
-        let reports_runtime_end = scopeguard::guard(core.clone(), |core| {
+        let reports_runtime_end = std::mem::DropGuard::new(core.clone(), |core| {
             if !core.stop.is_cancelled() {
                 core.runtime_end.cancel();
             }

@@ -124,7 +124,7 @@ where
 
     /// Closes the queue when the result is dropped: at the end of the driver, or with its runtime.
     fn close_on_drop(&self) -> impl Send + use<P, I, R> {
-        scopeguard::guard(self.clone(), |queue| {
+        std::mem::DropGuard::new(self.clone(), |queue| {
             queue.source.with_queue(BatchList::close);
             queue.fail_all(&error::no_answer());
         })

@@ -167,7 +167,7 @@ impl Registration {
         let registration = RegistrationTask { core, request, load, lease: sender, last_failure };
         client.core().options.tasks.until(&stop).start_recovering(
             "registration",
-            scopeguard::guard(registration, |it| it.publish_lost_lease()),
+            std::mem::DropGuard::new(registration, |it| it.publish_lost_lease()),
             |registration| {
                 Box::pin(async move {
                     tokio::join!(registration.run(), check_seeds(&registration.core));

@@ -13,19 +13,14 @@ const BYTE_ORDER_MARK: &str = "\u{feff}";
 #[must_use]
 pub fn decode_text(bytes: &[u8]) -> Cow<'_, [u8]> {
     let utf16 = match bytes {
-        [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
+        [0xff, 0xfe, rest @ ..] => String::from_utf16le(rest).ok(),
+        [0xfe, 0xff, rest @ ..] => String::from_utf16be(rest).ok(),
         _ => None,
     };
     match utf16 {
         Some(text) => text.into_bytes().into(),
         None => bytes.strip_prefix(BYTE_ORDER_MARK.as_bytes()).unwrap_or(bytes).into(),
     }
-}
-
-fn decode_utf16(bytes: &[u8], to_unit: fn([u8; 2]) -> u16) -> Option<String> {
-    let (pairs, []) = bytes.as_chunks() else { return None };
-    char::decode_utf16(pairs.iter().copied().map(to_unit)).collect::<Result<_, _>>().ok()
 }
 
 /// Reads a file in UTF-8 or UTF-16.

@@ -3,29 +3,22 @@
 //! A panic can interrupt `apply` at any point. The log has the whole entry, so opening the shard again
 //! repairs the state. That works only while no checkpoint has saved the interrupted state.
 
-use std::{mem, sync::atomic::Ordering};
+use std::{mem::DropGuard, sync::atomic::Ordering};
 
 use super::Shard;
-
-/// Dropped only by a panic. It cannot ask `thread::panicking`, which is also true for a change that a
-/// destructor makes during an unrelated panic.
-struct PoisonGuard<'a>(&'a Shard);
-
-impl Drop for PoisonGuard<'_> {
-    fn drop(&mut self) {
-        self.0.is_poisoned.store(true, Ordering::Release);
-        self.0.cancel_checkpoints();
-    }
-}
 
 impl Shard {
     /// Runs `change`, and poisons the shard if it panics. A change of the state must hold `apply_lock`
     /// around this call, so that no snapshot begins between the panic and the poisoning.
     #[inline]
     pub(crate) fn poison_on_panic<T>(&self, change: impl FnOnce() -> T) -> T {
-        let guard = PoisonGuard(self);
+        // `thread::panicking` would also be true in a destructor, during an unrelated panic.
+        let guard = DropGuard::new(self, |shard| {
+            shard.is_poisoned.store(true, Ordering::Release);
+            shard.cancel_checkpoints();
+        });
         let result = change();
-        mem::forget(guard);
+        DropGuard::dismiss(guard);
         result
     }
 

@@ -122,7 +122,8 @@ impl Controller {
             let shard = moving.replica.shard;
             let mover = self.mover.clone();
             if mover.progress.start_task(shard) {
-                let mover = scopeguard::guard(mover, move |mover| mover.progress.end_task(shard));
+                let mover =
+                    std::mem::DropGuard::new(mover, move |mover| mover.progress.end_task(shard));
                 move_tasks.start_once("move", async move { mover.act(moving, action).await });
             }
         }

@@ -287,7 +287,7 @@ impl<'a> ReplyWriter<'a> {
     }
 
     fn put_number(&mut self, marker: u8, number: i64) {
-        self.put_line(marker, itoa::Buffer::new().format(number));
+        self.put_line(marker, number.format_into(&mut core::fmt::NumBuffer::new()));
     }
 
     /// A line break from a client's word or from a script would begin another reply.
