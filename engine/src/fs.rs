@@ -38,9 +38,6 @@ use crate::{
 pub(crate) use read_only::{ReadOnlyFiles, UnlockedFiles, is_file_reused};
 pub use real::RealFiles;
 
-#[allow(deprecated)]
-pub use crate::deprecated::fs::write_whole;
-
 /// Alignment of memory, offset and length for a write through [`OpenMode::WriteDirect`].
 pub const DIRECT_ALIGN_BYTES: usize = 4096;
 

@@ -46,7 +46,6 @@ pub mod codec;
 pub mod command;
 mod compaction;
 mod dates;
-mod deprecated;
 mod device;
 mod format;
 #[doc(hidden)]
@@ -148,11 +147,6 @@ pub mod types {
 /// [`Log`](crate::log::Log).
 #[doc(hidden)]
 pub mod replication {
-    #[allow(deprecated)]
-    pub use crate::deprecated::{
-        Acked, Claimed, Enqueued, Located, LocatedOne, Move, Purged, Registered, Released, Status,
-        Stored, Swept, Unregistered,
-    };
     pub use crate::{
         cell_map::{CellId, CellInfo, CellMap, CellMove, CellPhase, ShardOwner},
         codec::DecodeError,

@@ -6,10 +6,6 @@
 
 use std::time::Duration;
 
-#[doc(inline)]
-#[allow(deprecated)]
-pub use crate::deprecated::limits::*;
-
 /// Maximum length of a user id.
 pub const USER_BYTES_MAX: usize = 64;
 /// Exact length of a message id.
@@ -265,10 +261,6 @@ pub(crate) const AMPLE_SPACE_INTERVAL: Duration = Duration::from_millis(5);
 pub const USER_BUCKETS: usize = 1_024;
 /// Number of commands whose memory is prefetched together, before the first of them is applied.
 pub(crate) const PREFETCH_COMMANDS: usize = 16;
-/// Has no effect: only memory limits the sessions of a shard.
-pub const USER_CHUNKS_MAX: usize = 512;
-/// Has no effect: only memory limits the gateway incarnations among the sessions of a shard.
-pub const SESSION_GATEWAYS_MAX: usize = 1 << 20;
 /// Number of imports after which a shard's session look-ups stop being lock-free, until the shard
 /// is opened again. An import in place counts twice.
 pub const IMPORTS_MAX: usize = 64;

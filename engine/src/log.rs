@@ -93,8 +93,6 @@ use self::segment_pool::NextSegmentStatus;
 use self::shared::LogShared;
 use self::writer::FrameWriter;
 use crate::budget::BackgroundBudget;
-#[allow(deprecated)]
-pub use crate::deprecated::log::{Done, Fault};
 use crate::fs::{FileLock, Files};
 use crate::{EntryPayload, GroupId, LogId};
 

@@ -31,10 +31,6 @@ mod active_bug {
     static BUG_OF_PROCESS: LazyLock<Option<String>> =
         LazyLock::new(|| std::env::var("PLANTED_BUG").ok());
 
-    pub(crate) fn set_bug_of_thread(bug: Option<PlantedBug>) {
-        BUG_OF_THREAD.set(bug);
-    }
-
     impl PlantedBug {
         /// Whether the bug is planted for the calling thread or for the process.
         #[must_use]
@@ -62,12 +58,6 @@ mod active_bug {
 
 #[cfg(feature = "planted-bugs")]
 pub use active_bug::PlantGuard;
-#[cfg(feature = "planted-bugs")]
-pub(crate) use active_bug::set_bug_of_thread;
-
-#[cfg(feature = "planted-bugs")]
-#[allow(deprecated)]
-pub use crate::deprecated::planted::{Bug, plant};
 
 /// Frames are written but not synced.
 pub const SKIPPED_SYNC: PlantedBug = PlantedBug("skipped-sync");

@@ -51,7 +51,6 @@ mod cell_protocol;
 mod cells;
 #[cfg(test)]
 mod cluster_tests;
-mod deprecated;
 mod disk_history;
 mod entry_sink;
 mod error;
@@ -83,11 +82,6 @@ mod tasks;
 mod time;
 
 pub use cell_protocol::{CellChange, CellError, CellReport};
-#[allow(deprecated)]
-pub use deprecated::{
-    Applied, CatchUp, FoundError, InitializeError, Member, Proposed, Restored, Role, Verified,
-    WireError, planted, settings,
-};
 pub use error::{
     BarrierError, BootstrapError, ClusterBootstrapError, GroupOpenError, MembershipError,
     NodeFailure, NodeOpenError, OverloadReason, Overloaded, ProposeError, TransferError, WaitError,

@@ -8,9 +8,6 @@ use std::time::Duration;
 pub use switchboard_engine::limits::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX, SHARDS_MAX};
 use switchboard_engine::limits::{LONG_ENTRY_BYTES_MAX, STEP_ENTRY_BYTES_MAX};
 
-#[allow(deprecated)]
-pub use crate::deprecated::limits::*;
-
 // Health
 
 /// The shortest election timeout (configurable). It is also the lowest value of that option.

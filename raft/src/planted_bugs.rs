@@ -8,8 +8,6 @@ pub const ANSWER_BEFORE_SYNC: PlantedBug = PlantedBug("answer-before-sync");
 pub const APPLY_BY_WALL_CLOCK: PlantedBug = PlantedBug("apply-by-wall-clock");
 /// A vote for a candidate is stored in memory only. A vote for an elected leader is still durable.
 pub const LOST_VOTE: PlantedBug = PlantedBug("lost-vote");
-/// Has no effect, because openraft never lets a restarted leader continue in its old term.
-pub const LEADER_RESTORE: PlantedBug = PlantedBug("leader-restore");
 /// The log is purged before the checkpoint that replaces it is durable.
 pub const PURGE_BEFORE_CHECKPOINT: PlantedBug = PlantedBug("purge-before-checkpoint");
 /// Reads are served without a check of leadership.

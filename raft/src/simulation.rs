@@ -12,7 +12,6 @@ use std::cell::Cell;
 
 use switchboard_engine::fs::sim::Random;
 
-pub use crate::deprecated::simulation::*;
 pub use crate::openraft::runtime::RaftRuntime as SimRuntime;
 pub use crate::restore::restore_node;
 

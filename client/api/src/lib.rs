@@ -8,7 +8,6 @@
 #[doc(hidden)]
 pub mod alarm;
 pub mod back_end_copy;
-mod deprecated;
 pub mod direct_receipt;
 pub mod file_storage;
 pub mod files;
@@ -31,8 +30,6 @@ pub mod text_id;
 pub mod validate;
 mod values;
 
-#[allow(deprecated)]
-pub use deprecated::Ahead;
 pub use pre_encoded::{LocateStreamResponse, PreEncoded};
 pub use shard::shard_of;
 

@@ -146,8 +146,6 @@ pub const LEASE_MS_MIN: u64 = 1_000;
 /// How long the store remembers a message id to detect duplicates, ms (default). The time is
 /// measured by the timestamps of log entries.
 pub const DEDUP_HORIZON_MS: u64 = 10 * 60 * 1000;
-/// Message ids remembered in each shard (default).
-pub const DEDUP_IDS_PER_SHARD_MAX: u64 = 1_000_000;
 /// Shards of a cluster (default); a power of two.
 pub const SHARDS_DEFAULT: u32 = 16;
 /// Maximum number of shards in a cluster; a power of two.

@@ -24,8 +24,6 @@ pub use self::{
         value_ref, value_write,
     },
 };
-#[allow(deprecated)]
-pub use crate::deprecated::Fault;
 use crate::{
     limits, reasons,
     v1::{DeviceRef, ItemStatus},

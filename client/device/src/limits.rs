@@ -27,10 +27,6 @@ pub const EVENTS_MAX: usize = 256;
 /// `Welcome` of the gateway.
 pub const CONNECT_TIMEOUT: Duration = switchboard_core::limits::CONNECT_TIMEOUT;
 
-/// The shortest idle timeout that gateways set for a QUIC connection. The device sets none, because
-/// it detects a silent gateway itself.
-pub const QUIC_IDLE_MAX: Duration = Duration::from_secs(120);
-
 /// When a device disconnects, it waits at most this long until the gateway has applied the last
 /// acknowledgements.
 pub const FAREWELL_TIMEOUT: Duration = Duration::from_secs(3);

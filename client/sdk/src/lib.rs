@@ -65,7 +65,3 @@ pub use switchboard_engine::{
 };
 pub use switchboard_transport::{Backoff, CertificateFileError, Credentials};
 pub use watch::{SessionWatch, ValueWatch};
-
-/// Former name of [`LocatedUsers`].
-#[deprecated(note = "renamed to `LocatedUsers`")]
-pub type Located = LocatedUsers;

@@ -84,17 +84,6 @@ impl Endpoint {
         self
     }
 
-    /// Sets the HTTP/2 flow control windows of each stream and of the connection.
-    #[deprecated(since = "0.9.0", note = "use `stream_window`")]
-    #[must_use]
-    pub fn windows(mut self, stream_bytes: u32, connection_bytes: u32) -> Self {
-        self.endpoint = self
-            .endpoint
-            .initial_stream_window_size(stream_bytes)
-            .initial_connection_window_size(connection_bytes);
-        self
-    }
-
     /// Makes [`Self::connect_lazy`] open a pipe instead of a socket.
     #[doc(hidden)]
     #[must_use]

@@ -34,8 +34,6 @@ use parking_lot::Mutex;
 use self::{disk::SimDisk, file::SimFile};
 use super::{FileHandle, FileLock, Files, OpenMode};
 
-#[allow(deprecated)]
-pub use crate::deprecated::fs::sim::{Touch, TouchKind, Watch};
 pub use disk::{DiskOperation, DiskOperationKind, OperationWatcher};
 
 /// Size of a sector. A sector is written completely or not at all.

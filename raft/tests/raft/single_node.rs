@@ -4,6 +4,5 @@ mod checkpoints;
 mod faults;
 mod imports;
 mod node;
-mod released;
 mod support;
 mod time;

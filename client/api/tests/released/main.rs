@@ -1,4 +1,3 @@
 //! Checks that what was released still exists.
 
-mod derives;
 mod protocol;

@@ -179,9 +179,7 @@ fn read(
             .iter()
             .any(|attribute| attribute.path().is_ident("cfg") || attribute.path().is_ident("path"));
         let name = child.ident.to_string();
-        // Modules of deprecated names are skipped, because they import the modules of the new
-        // names.
-        if is_skipped || name == "deprecated" {
+        if is_skipped {
             continue;
         }
         let flat = folder.join(format!("{name}.rs"));
