@@ -222,7 +222,10 @@ mod tests {
         let messages = (0..100).map(|n| Command::Enqueue(message(n, n)));
         driver.apply(messages).expect("messages");
         drop(driver);
-        let store = switchboard_engine::Store::open(dir.path(), Default::default()).expect("open");
+        // By today's date, the messages have expired.
+        let clock = Arc::new(switchboard_engine::ManualClock::at_unix_ms(STAMP_MS));
+        let options = switchboard_engine::Options { clock, ..Default::default() };
+        let store = switchboard_engine::Store::open(dir.path(), options).expect("open");
         assert_eq!((store.stats().sessions, store.stats().messages), (100, 100));
     }
 }

@@ -41,7 +41,9 @@ pub(crate) const STORE: &[CrashPoint] = &[
     (Open, "confirming frame", "sync"),
     (Open, "confirming frame", "write"),
     (Open, "surplus segment", "remove"),
-    // Opening takes a checkpoint that is overdue.
+    // Opening takes a checkpoint or runs a compaction that is overdue.
+    (Open, "compaction mark", "create"),
+    (Open, "compaction mark", "remove"),
     (Open, "checkpoint", "create"),
     (Open, "checkpoint", "remove"),
     (Open, "checkpoint", "rename"),

@@ -146,6 +146,7 @@ fn classify_file(path: &Path) -> &'static str {
         _ if name.ends_with(".ckpt") => "older checkpoint",
         _ if name.ends_with(".ckpt.tmp") => "checkpoint",
         _ if name.ends_with(".newest") => "newest mark",
+        _ if name.ends_with(".compacted") => "compaction mark",
         _ if name.ends_with(".old") => "body file",
         _ if name.ends_with(".ids") => "id file",
         _ => "unknown file",

@@ -2,7 +2,7 @@
 //!
 //! One thread makes all calls, so each call is one log entry. When the disk crashes, at most one
 //! entry has an unknown outcome. After the restart, the store must have the state hash of the
-//! reference, either with that entry or without it.
+//! reference, either with that entry or without it. An opening that compacts may add ticks.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -30,7 +30,8 @@ pub(crate) struct StoreUnderTest {
     clock: Arc<ManualClock>,
     store: Option<Store>,
     reference: ReferenceShard,
-    applied: u64,
+    /// The timestamp and commands of each entry that the reference has applied.
+    entries: Vec<(u64, Vec<Command>)>,
     /// The timestamp and commands of a call that has not returned successfully.
     in_flight_call: Option<(u64, Vec<Command>)>,
     commands: CommandGenerator,
@@ -50,7 +51,7 @@ impl SystemUnderTest for StoreUnderTest {
             clock: Arc::new(ManualClock::at_unix_ms(START_MS)),
             store: None,
             reference: ReferenceShard::new(GROUP),
-            applied: 0,
+            entries: Vec::new(),
             in_flight_call: Some((
                 START_MS,
                 vec![init, Command::RequireFormat(RequireFormat::new(9))],
@@ -88,10 +89,7 @@ impl SystemUnderTest for StoreUnderTest {
         let store = opened
             .map_err(|error| RunFailure::wrong_data(format!("cannot open the store: {error}")))?;
         self.crash_trigger.begin_work();
-        if self.in_flight_call.is_some() && store.state_hash() != self.reference.state_hash() {
-            self.apply_unreturned_call();
-        }
-        self.in_flight_call = None;
+        self.follow_opening(&store);
         if store.state_hash() != self.reference.state_hash() {
             let found = store.state_hash();
             let expected = self.reference.state_hash();
@@ -138,8 +136,50 @@ impl StoreUnderTest {
     /// Applies the commands in `in_flight_call` to the reference shard.
     fn apply_unreturned_call(&mut self) -> Vec<Reply> {
         let Some((stamp_ms, commands)) = self.in_flight_call.take() else { return Vec::new() };
-        self.applied += 1;
-        self.reference.apply(LogId::new(1, self.applied), &encode_payload(stamp_ms, &commands))
+        self.apply_entry(stamp_ms, commands)
+    }
+
+    fn apply_entry(&mut self, stamp_ms: u64, commands: Vec<Command>) -> Vec<Reply> {
+        let payload = encode_payload(stamp_ms, &commands);
+        self.entries.push((stamp_ms, commands));
+        self.reference.apply(LogId::new(1, self.applied()), &payload)
+    }
+
+    fn applied(&self) -> u64 {
+        self.entries.len() as u64
+    }
+
+    /// Gives the reference the entries that an opened store has beyond it: the unreturned call or
+    /// not, and then the ticks with which a compaction frees expired data.
+    fn follow_opening(&mut self, store: &Store) {
+        let found = store.state_hash();
+        let index = found.0.index;
+        let known_count = self.entries.len();
+        if index > self.applied() {
+            self.apply_unreturned_call();
+        }
+        self.in_flight_call = None;
+        self.apply_ticks_up_to(index);
+        if found == self.reference.state_hash() {
+            return;
+        }
+        // The reference cannot undo the call, so it starts again.
+        self.reference = ReferenceShard::new(GROUP);
+        for (stamp_ms, commands) in std::mem::take(&mut self.entries).into_iter().take(known_count)
+        {
+            self.apply_entry(stamp_ms, commands);
+        }
+        self.apply_ticks_up_to(index);
+    }
+
+    /// Ticks only while something has expired, so that no other surplus entry passes as a tick.
+    fn apply_ticks_up_to(&mut self, index: u64) {
+        let now_ms = self.clock.unix_ms();
+        while self.applied() < index
+            && self.reference.shard.next_due_ms().is_some_and(|due_ms| due_ms <= now_ms)
+        {
+            self.apply_entry(now_ms, vec![Command::Tick]);
+        }
     }
 
     fn fail_unless_down(&self, error: &dyn std::error::Error) -> Result<(), RunFailure> {
@@ -177,7 +217,7 @@ impl StoreUnderTest {
             if self.disk.is_down() {
                 return Err(RunFailure::Crashed);
             }
-            if self.in_flight_call.is_some() && self.store().state_hash().0.index > self.applied {
+            if self.in_flight_call.is_some() && self.store().state_hash().0.index > self.applied() {
                 self.apply_unreturned_call();
             }
             self.in_flight_call = None;
