@@ -25,7 +25,7 @@
 //! | 10 | `Marked`, `CancelClaim`, `ClaimShared` |
 //! | | revocations without a limit, flags of revoked sessions, `RevokeRemovedDevice` |
 //! | 11 | `ClaimWithUserToken`, `ClaimSharedWithUserToken`, revocations that a removal does not replace |
-//! | 11 | `StepEffects` above 1.75 MiB |
+//! | | `StepEffects` above 1.75 MiB |
 
 /// The oldest format that this build reads.
 pub const FORMAT_OLDEST: u32 = 1;

@@ -112,7 +112,8 @@ pub(super) struct ClusterVotes<'a> {
     is_serving: bool,
 }
 
-/// Sorts by the number of addresses, and then by service. A missing id counts for no cluster.
+/// Ranks clusters by their number of addresses. In a tie, a cluster that serves comes first. An answer
+/// without a cluster id counts for no cluster.
 pub(super) fn rank_clusters<'a>(
     answers: impl Iterator<Item = (&'a String, &'a AddressAnswer)>,
 ) -> Vec<ClusterVotes<'a>> {

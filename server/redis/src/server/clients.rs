@@ -55,7 +55,7 @@ pub(crate) struct ClientActivity {
     commands: AtomicU64,
     last_command: AtomicU16,
     output_bytes: AtomicUsize,
-    /// The lock is held for one copy.
+    /// The lock is held only while the status is copied in or out.
     status: Mutex<ClientStatus>,
 }
 
@@ -68,8 +68,9 @@ pub(crate) struct ClientStatus {
     pub(crate) subscriptions: [usize; 3],
     /// The commands after `MULTI`. `None` outside a transaction.
     pub(crate) queued_commands: Option<usize>,
-    /// The input that is not parsed yet, and the room behind it.
+    /// The bytes in the input buffer that are not parsed yet.
     pub(crate) input_bytes: usize,
+    /// The unused capacity of the input buffer.
     pub(crate) free_input_bytes: usize,
     /// The arguments of a command that has not arrived whole.
     pub(crate) argument_bytes: usize,
