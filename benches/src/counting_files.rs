@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use switchboard_engine::fs::{FileHandle, FileLock, Files, OpenMode, RealFiles};
+use switchboard_engine::internal::fs::{FileHandle, FileLock, Files, OpenMode, RealFiles};
 
 /// A `Files` implementation that uses the real file system and counts the bytes written.
 #[derive(Clone, Default)]

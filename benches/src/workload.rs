@@ -2,16 +2,25 @@
 
 pub mod messenger_users;
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use switchboard_engine::fs::{Files, RealFiles};
-use switchboard_engine::log::{Log, LogOptions, Record};
+use futures::executor::block_on;
+use futures::future::try_join_all;
+use switchboard_engine::internal::fs::{Files, RealFiles};
 use switchboard_engine::{
-    Claim, Command, DeviceId, Enqueue, EntryBuilder, EntryPayload, GroupId, Init, LogId,
-    MessageKind, PRIMARY_DEVICE, PushError, Reply, Rules, Shard, ShardOptions, group_of_shard,
+    DeviceId, Directory, GroupId, LogId, MessageKind, PRIMARY_DEVICE, Rules,
+    internal::{
+        Claim, Command, Enqueue, EntryBuilder, EntryPayload, Init, PushError, Reply, Shard,
+        ShardOptions, group_of_shard,
+    },
+};
+use switchboard_engine::{
+    LogOptions,
+    internal::log::{Log, Record},
 };
 
 pub use switchboard_loadgen::load::mix;
@@ -88,11 +97,27 @@ pub fn message(n: u64, to: u64) -> Enqueue {
         to_user: Bytes::copy_from_slice(&user(to)),
         to_device: PRIMARY_DEVICE,
         message_id,
-        from: device(mix(n) % 1_000_000),
+        from: sender(n),
         ttl_ms: 0,
         kind: MessageKind::Content,
         body: body(n),
     }
+}
+
+/// Sends the messages with these numbers concurrently, so that they share a sync. `to` returns the
+/// user who gets a message.
+pub fn send_messages(
+    directory: &Directory,
+    numbers: Range<u64>,
+    to: impl Fn(u64) -> u64,
+) -> Result<()> {
+    let send = |n: u64| directory.send(sender(n), n.into(), device(to(n)), body(n));
+    block_on(try_join_all(numbers.map(send)))?;
+    Ok(())
+}
+
+fn sender(n: u64) -> DeviceId {
+    device(mix(n) % 1_000_000)
 }
 
 /// Packs commands into entries and applies them directly to a shard, with or without a log.

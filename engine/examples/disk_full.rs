@@ -11,13 +11,11 @@
 //! With `--mapped`, another program takes the last block under a store with `Durability::Mapped`. The
 //! script does this on btrfs, where even an overwrite needs space. The store must return an error.
 
-use std::{error::Error, fs, io::Write, path::Path};
+use std::{error::Error, fs, io::Write, path::Path, time::SystemTime};
 
-use bytes::Bytes;
 use switchboard_engine::{
-    DeviceId, Durability, Enqueue, MessageKind, Options, Store, StoreError,
-    fs::sim::Random,
-    log::{AppendError, LogOptions},
+    AppendError, DeviceId, DirectoryError, Durability, LogOptions, Options, Store, StoreError,
+    directory::SYSTEM_USER, internal::fs::sim::Random,
 };
 
 const MAILBOXES: u64 = 32;
@@ -46,13 +44,13 @@ fn main() -> Result<(), Box<dyn Error>> {
         println!("round {round}: refused after {} messages, {waiting} are stored", next - before);
         for mailbox in 0..MAILBOXES - 1 {
             if mailbox % 2 == 0 {
-                store.ack(&device(mailbox), u64::MAX)?;
+                acknowledge_all(&store, mailbox)?;
             } else {
-                store.purge(&device(mailbox), "the disk is full")?;
+                store.directory().purge(device(mailbox))?;
             }
         }
         free_space(&store)?;
-        store.enqueue(&[new_message(next)])?;
+        send(&store, next)?;
         next += 1;
         let left = count_messages(&store)?;
         println!(
@@ -64,18 +62,18 @@ fn main() -> Result<(), Box<dyn Error>> {
             assert_eq!(count_messages(&store)?, left, "a restart loses nothing");
         }
     }
-    store.purge(&device(MAILBOXES - 1), "end of the test")?;
+    store.directory().purge(device(MAILBOXES - 1))?;
     free_space(&store)?;
     // Another program fills the disk and frees the space again.
     let mut taken = Vec::new();
-    while store.enqueue(&[new_message(next)]).is_ok() {
+    while send(&store, next).is_ok() {
         next += 1;
         taken.resize(taken.len() + (1 << 20), 1);
         fs::write(&ballast, &taken)?;
     }
-    assert!(is_disk_full(&store.enqueue(&[new_message(next)]).expect_err("still full")));
+    assert!(is_disk_full(&send(&store, next).expect_err("still full")));
     fs::remove_file(&ballast)?;
-    store.enqueue(&[new_message(next)])?;
+    send(&store, next)?;
     println!(
         "a file of {} MiB filled the disk, and its removal made the store accept messages again",
         taken.len() >> 20
@@ -113,42 +111,50 @@ fn open(dir: &Path) -> Result<Store, Box<dyn Error>> {
 /// Stores messages until the disk is full. Returns the number of the next message.
 fn fill_disk(store: &Store, mut next: u64) -> Result<u64, Box<dyn Error>> {
     loop {
-        match store.enqueue(&[new_message(next), new_message(next + 1)]) {
-            Ok(_) => next += 2,
+        match send(store, next) {
+            Ok(()) => next += 1,
             Err(error) if is_disk_full(&error) => return Ok(next),
             Err(error) => return Err(error.into()),
         }
     }
 }
 
+fn acknowledge_all(store: &Store, mailbox: u64) -> Result<(), Box<dyn Error>> {
+    #[allow(clippy::disallowed_methods, reason = "only the engine must not read the clock")]
+    let issued_at = SystemTime::now();
+    let connection = store.directory().gateway("edge")?.connect(device(mailbox), issued_at)?;
+    let mut last_seq = 0;
+    for _ in 0..store.stat(&device(mailbox))?.messages {
+        last_seq = connection.next()?.ok_or("the connection has ended")?.seq();
+    }
+    connection.ack_up_to(last_seq)?;
+    Ok(connection.close()?)
+}
+
 /// Takes the two checkpoints that free the space of removed messages: the first measures how full
 /// each body file is, and the second rewrites the files that are mostly unused. A store also takes
 /// these checkpoints automatically as acks arrive.
-fn free_space(store: &Store) -> Result<(), StoreError> {
+fn free_space(store: &Store) -> Result<(), DirectoryError> {
     for _ in 0..2 {
-        store.ack(&device(0), u64::MAX)?;
+        store.directory().purge(device(0))?;
         store.checkpoint()?;
     }
     Ok(())
 }
 
-fn is_disk_full(error: &StoreError) -> bool {
-    matches!(error, StoreError::Append(AppendError::DiskFull { .. }))
+fn is_disk_full(error: &DirectoryError) -> bool {
+    matches!(error, DirectoryError::Store(StoreError::Append(AppendError::DiskFull { .. })))
 }
 
 /// Reads all messages and counts them.
-fn count_messages(store: &Store) -> Result<u64, StoreError> {
+fn count_messages(store: &Store) -> Result<u64, DirectoryError> {
     let mut count = 0;
     for mailbox in 0..MAILBOXES {
-        let mut after = 0;
-        loop {
-            let page = store.fetch(&device(mailbox), after, 1_024)?;
-            count += page.messages.len() as u64;
-            assert!(page.messages.iter().all(|message| message.body.len() == BODY_BYTES));
-            match page.messages.last() {
-                Some(last) if page.more => after = last.seq,
-                _ => break,
-            }
+        let mut after_seq = 0;
+        while let page @ [.., last] = &store.directory().peek(device(mailbox), after_seq)?[..] {
+            assert!(page.iter().all(|message| message.body().len() == BODY_BYTES));
+            count += page.len() as u64;
+            after_seq = last.seq();
         }
     }
     Ok(count)
@@ -158,17 +164,10 @@ fn device(mailbox: u64) -> DeviceId {
     DeviceId::new(format!("user-{mailbox}"), 1)
 }
 
-fn new_message(number: u64) -> Enqueue {
-    let to = device(number % MAILBOXES);
+fn send(store: &Store, number: u64) -> Result<(), DirectoryError> {
     // A body that compresses would not fill the disk.
     let mut random = Random::new(number);
-    Enqueue {
-        to_user: to.user,
-        to_device: to.device,
-        message_id: (u128::from(number) + 1).to_le_bytes(),
-        from: DeviceId::new("filler", 1),
-        ttl_ms: 0,
-        kind: MessageKind::Content,
-        body: Bytes::from_iter((0..BODY_BYTES).map(|_| random.next() as u8)),
-    }
+    let body = Vec::from_iter((0..BODY_BYTES).map(|_| random.next() as u8));
+    store.directory().send((SYSTEM_USER, 1), number.into(), device(number % MAILBOXES), body)?;
+    Ok(())
 }

@@ -3,7 +3,7 @@
 //! ```text
 //! scripts/kill-store [--rounds N] [--dir DIR] [--seed N]
 //!
-//!   parent ──spawns──▶ child: threads enqueue, ack and claim on the store
+//!   parent ──spawns──▶ child: threads connect, send and acknowledge
 //!     ▲                  │ prints a line before each call and after it returns
 //!     └──── pipe ◀───────┘
 //!   kill -9, read the pipe to its end, open the store, compare, next round
@@ -13,17 +13,22 @@
 //! simulated by `tests/engine/crash.rs`.
 
 use std::{
-    collections::BTreeMap,
+    collections::BTreeSet,
     error::Error,
     io::{BufRead, BufReader, Write},
     path::{Path, PathBuf},
     process::{Command, Stdio},
     sync::Arc,
+    time::{Duration, SystemTime},
 };
 
-use bytes::Bytes;
 use switchboard_engine::{
-    CommandStatus, DeviceId, Enqueue, MessageKind, Options, Store, fs::sim::Random, log::LogOptions,
+    DeviceId, DirectoryError, LogOptions, Options, Store,
+    directory::{
+        Message, SYSTEM_USER,
+        blocking::{Connection, Gateway},
+    },
+    internal::fs::sim::Random,
 };
 
 const THREADS: u64 = 6;
@@ -58,7 +63,7 @@ fn device(thread: u64) -> DeviceId {
     DeviceId::new(format!("user-{thread}"), 1)
 }
 
-fn message_body(number: u64) -> Bytes {
+fn message_body(number: u64) -> Vec<u8> {
     let len = 8 + number as usize * 7 % 1_000;
     number.to_le_bytes().into_iter().cycle().take(len).collect()
 }
@@ -66,11 +71,13 @@ fn message_body(number: u64) -> Bytes {
 /// Runs the child, until it is killed.
 fn run_child(dir: &Path, round: u64) -> Result<()> {
     let store = Arc::new(open(dir)?);
+    let gateway = store.directory().gateway("edge")?;
     let threads: Vec<_> = (0..THREADS)
         .map(|thread| {
             let store = Arc::clone(&store);
+            let gateway = gateway.clone();
             std::thread::spawn(move || {
-                call_forever(&store, thread, round).map_err(|e| e.to_string())
+                call_forever(&store, &gateway, thread, round).map_err(|e| e.to_string())
             })
         })
         .collect();
@@ -82,59 +89,61 @@ fn run_child(dir: &Path, round: u64) -> Result<()> {
 
 /// Makes random calls. Message numbers increase across all rounds, so that lost and repeated
 /// messages are detected.
-fn call_forever(store: &Store, thread: u64, round: u64) -> Result<()> {
+fn call_forever(store: &Store, gateway: &Gateway, thread: u64, round: u64) -> Result<()> {
     let device = device(thread);
     let mut random = Random::new(round * 100 + thread);
     let mut number = round * 1_000_000;
     let print = |line: String| writeln!(std::io::stdout(), "{thread} {line}");
+    let connect = || -> Result<Connection> {
+        #[allow(clippy::disallowed_methods, reason = "only the engine must not read the clock")]
+        let connection = gateway.connect(device.clone(), SystemTime::now())?;
+        print(format!("connect! {}", connection.epoch()))?;
+        Ok(connection)
+    };
+    let mut connection = connect()?;
     loop {
         match random.below(8) {
-            0 => {
-                print("claim?".to_owned())?;
-                let claimed = store.claim(&device, 1, number)?;
-                print(format!("claim! {}", claimed.epoch))?;
-            }
+            0 => connection = connect()?,
             1 | 2 => {
-                let page = store.fetch(&device, 0, 64)?;
-                let nth = random.below(page.messages.len() as u64 + 1) as usize;
-                let Some(message) = page.messages.get(nth) else { continue };
-                print(format!("ack? {}", message.seq))?;
-                store.ack(&device, message.seq)?;
-                print(format!("ack! {}", message.seq))?;
+                let Some(last) = read_up_to(&connection, random.below(8))? else { continue };
+                print(format!("ack? {}", last.id()))?;
+                connection.ack_up_to(last.seq())?;
+                print(format!("ack! {}", last.id()))?;
             }
             _ => {
                 number += 1;
                 print(format!("send? {number}"))?;
-                let answers = store.enqueue(&[Enqueue {
-                    to_user: device.user.clone(),
-                    to_device: device.device,
-                    message_id: u128::from(thread << 48 | number).to_le_bytes(),
-                    from: DeviceId::new("sender", 1),
-                    ttl_ms: 0,
-                    kind: MessageKind::Content,
-                    body: message_body(number),
-                }])?;
-                let [answer] = answers.as_slice() else { return Err("no answer".into()) };
-                // `MailboxFull` is a valid reply: the message is not stored.
-                let seq = answer.stored.first().filter(|s| s.status == CommandStatus::Ok);
-                print(format!("send! {number} {}", seq.map_or(0, |stored| stored.seq)))?;
+                let body = message_body(number);
+                store.directory().send((SYSTEM_USER, 1), number.into(), device.clone(), body)?;
+                print(format!("send! {number}"))?;
             }
         }
     }
 }
 
+/// Reads at most `count` waiting messages, and returns the last one.
+fn read_up_to(connection: &Connection, count: u64) -> Result<Option<Message>> {
+    let mut last = None;
+    for _ in 0..count {
+        match connection.next_timeout(Duration::ZERO) {
+            Err(DirectoryError::TimedOut) => break,
+            message => last = Some(message?.ok_or("the connection has ended")?),
+        }
+    }
+    Ok(last)
+}
+
 /// What the store must contain for the user of one thread.
 #[derive(Default)]
 struct ExpectedUser {
-    /// The number of each message, by its seq.
-    messages: BTreeMap<u64, u64>,
+    /// The numbers of the waiting messages.
+    messages: BTreeSet<u64>,
+    /// The epoch of the last connection. Each later one must have a higher epoch, also after a kill.
     epoch: u64,
-    /// The number of the message in an `enqueue` that has not returned.
+    /// The number of the message in a `send` that has not returned.
     sending: Option<u64>,
-    /// The seq in an `ack` that has not returned.
+    /// The number of the last message in an `ack_up_to` that has not returned.
     acking: Option<u64>,
-    /// Whether a `claim` call is in flight.
-    is_claiming: bool,
 }
 
 fn run_rounds(dir: &Path, rounds: u64, seed: u64) -> Result<()> {
@@ -166,7 +175,7 @@ fn run_rounds(dir: &Path, rounds: u64, seed: u64) -> Result<()> {
         }
         for line in seen {
             reply_count += u64::from(line.contains('!'));
-            record_line(&mut expected, &line).ok_or_else(|| format!("invalid line: {line:?}"))?;
+            record_line(&mut expected, &line).map_err(|error| format!("{line:?}: {error}"))?;
         }
         let store = open(dir)?;
         for (thread, expected) in (0..).zip(&mut expected) {
@@ -182,85 +191,74 @@ fn run_rounds(dir: &Path, rounds: u64, seed: u64) -> Result<()> {
     Ok(())
 }
 
-/// Updates `expected` from a line that the child has printed. `None` if the line is invalid.
-fn record_line(expected: &mut [ExpectedUser], line: &str) -> Option<()> {
-    let mut words = line.split(' ');
-    let user = expected.get_mut(words.next()?.parse::<usize>().ok()?)?;
-    let what = words.next()?;
-    let mut number = || words.next()?.parse::<u64>().ok();
+/// Updates `expected` from a line that the child has printed.
+fn record_line(expected: &mut [ExpectedUser], line: &str) -> Result<()> {
+    let [thread, what, number] = line.split(' ').collect::<Vec<_>>()[..] else {
+        return Err("invalid line".into());
+    };
+    let user = expected.get_mut(thread.parse::<usize>()?).ok_or("unknown thread")?;
+    let number: u64 = number.parse()?;
     match what {
-        "claim?" => user.is_claiming = true,
-        "claim!" => {
-            user.epoch = number()?;
-            user.is_claiming = false;
-        }
-        "ack?" => user.acking = Some(number()?),
+        "connect!" if number > user.epoch => user.epoch = number,
+        "connect!" => return Err(format!("the epoch is not above {}", user.epoch).into()),
+        "ack?" => user.acking = Some(number),
         "ack!" => {
-            let seq = number()?;
             user.acking = None;
-            user.messages.retain(|waiting, _| *waiting > seq);
+            user.messages.retain(|waiting| *waiting > number);
         }
-        "send?" => user.sending = Some(number()?),
+        "send?" => user.sending = Some(number),
         "send!" => {
-            let sent = number()?;
-            let seq = number()?;
             user.sending = None;
-            if seq > 0 {
-                user.messages.insert(seq, sent);
-            }
+            user.messages.insert(number);
         }
-        _ => return None,
+        _ => return Err("unknown call".into()),
     }
-    Some(())
+    Ok(())
 }
 
 /// Compares the store with `expected`. A call that the kill interrupted may or may not have taken
 /// effect, so `expected` is updated to match the store. Returns the number of such calls.
 fn check_user(store: &Store, thread: u64, expected: &mut ExpectedUser) -> Result<u64> {
-    let device = device(thread);
-    let mut found = BTreeMap::new();
-    let mut after = 0;
-    loop {
-        let page = store.fetch(&device, after, 1_024)?;
-        for message in &page.messages {
-            let number = u128::from_le_bytes(message.message_id) as u64 & ((1 << 48) - 1);
-            if message.body != message_body(number) {
-                return Err(format!("message {number} has the body of another message").into());
-            }
-            found.insert(message.seq, number);
-        }
-        match page.messages.last() {
-            Some(last) if page.more => after = last.seq,
-            _ => break,
-        }
-    }
+    let found = list_messages(store, thread)?;
     let acked = expected.acking.take();
     let sent = expected.sending.take();
-    let unknown_calls = [acked.is_some(), sent.is_some(), expected.is_claiming];
-    if let Some(seq) = acked
+    if let Some(number) = acked
         && found != expected.messages
     {
-        expected.messages.retain(|waiting, _| *waiting > seq);
+        expected.messages.retain(|waiting| *waiting > number);
     }
-    if let Some((seq, number)) = found.last_key_value()
-        && Some(*number) == sent
+    if let Some(number) = sent
+        && found.contains(&number)
     {
-        expected.messages.insert(*seq, *number);
+        expected.messages.insert(number);
     }
     if found != expected.messages {
-        let lost: Vec<_> =
-            expected.messages.iter().filter(|(s, _)| !found.contains_key(s)).collect();
-        let unexpected: Vec<_> =
-            found.iter().filter(|(s, _)| !expected.messages.contains_key(s)).collect();
-        return Err(format!("lost (seq, number): {lost:?}, unexpected: {unexpected:?}").into());
+        let lost = Vec::from_iter(expected.messages.difference(&found));
+        let unexpected = Vec::from_iter(found.difference(&expected.messages));
+        return Err(format!("lost: {lost:?}, unexpected: {unexpected:?}").into());
     }
-    let epoch = store.session(&device.user, device.device).map_or(0, |session| session.epoch);
-    let is_right =
-        if expected.is_claiming { epoch >= expected.epoch } else { epoch == expected.epoch };
-    if !is_right {
-        return Err(format!("epoch is {epoch}, expected {}", expected.epoch).into());
+    Ok(u64::from(acked.or(sent).is_some()))
+}
+
+/// The numbers of the messages that wait for the user of a thread. Checks their order and bodies.
+fn list_messages(store: &Store, thread: u64) -> Result<BTreeSet<u64>> {
+    let mut numbers = BTreeSet::new();
+    let mut after_seq = 0;
+    loop {
+        let page = store.directory().peek(device(thread), after_seq)?;
+        if page.is_empty() {
+            return Ok(numbers);
+        }
+        for message in page {
+            let number = u64::try_from(message.id())?;
+            if *message.body() != message_body(number) {
+                return Err(format!("message {number} has the body of another message").into());
+            }
+            if numbers.last() >= Some(&number) {
+                return Err(format!("message {number} is repeated, or out of order").into());
+            }
+            numbers.insert(number);
+            after_seq = message.seq();
+        }
     }
-    expected.is_claiming = false;
-    expected.epoch = epoch;
-    Ok(unknown_calls.into_iter().map(u64::from).sum())
 }

@@ -9,6 +9,7 @@ pub mod access;
 pub mod api_key;
 pub mod cell;
 mod check;
+pub(crate) mod device;
 pub mod device_keys;
 mod entry;
 mod intent;
@@ -16,6 +17,7 @@ pub mod mailbox;
 mod mark;
 pub mod meta;
 pub mod placement;
+pub(crate) mod reply;
 pub mod revocation;
 pub mod session;
 pub mod shard;
@@ -31,6 +33,7 @@ pub use access::{
 };
 pub use api_key::{AddApiKey, ApiKeyId, RemoveApiKey};
 pub use cell::{CellCommand, CellGateways};
+pub use device::{ALL_DEVICES, DeviceId, PRIMARY_DEVICE, Session, is_valid_user};
 pub use device_keys::{ClaimKey, EnqueueForDevices, PublishKeys, SetDeviceList, SetListedDevices};
 pub use entry::{DecodedCommand, EntryBuilder, EntryReader, PushError};
 pub(crate) use entry::{copy_as_paced, read_stamp_ms, set_command_count};
@@ -42,7 +45,12 @@ pub use placement::{
     BeginMoves, EndMove, MoveEnd, MoveStep, NodeState, NoteMove, ReadmitNode, ReplicaMove,
     SetNodeState, SetPlacement,
 };
-pub use revocation::{ClaimWithToken, Erase, Revoke};
+pub use reply::{
+    AckReply, ClaimReply, ClaimedKey, CommandStatus, DeviceEnqueueReply, EnqueueReply, EraseReply,
+    KeyClaimReply, PurgeReply, RegisterReply, ReleaseReply, Reply, RevokeReply, SweepReply,
+    TabRefusal, UnregisterReply, ValueOutcome, ValueReply,
+};
+pub use revocation::{ClaimWithToken, Erase, ResumeTab, Revoke};
 pub use session::{Claim, ForgetPushToken, NO_PUSH_TOKEN, Release, Sweep, Unregister};
 pub use shard::{Init, RequireFormat, Rules};
 pub use split::{HandOverCommand, SplitCommand};
@@ -56,11 +64,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use self::table::{DecodedField as _, UserField as _, commands};
 use crate::{
     codec::{ByteReader, DecodeError},
-    dates::CorrectDate,
-    reply::{
-        AckReply, ClaimReply, CommandStatus, EnqueueReply, EraseReply, KeyClaimReply, PurgeReply,
-        RegisterReply, ReleaseReply, Reply, RevokeReply, SweepReply, UnregisterReply,
-    },
+    time::CorrectDate,
     value::Expiry,
 };
 
@@ -194,6 +198,9 @@ commands! {
         refusal: |status| Reply::Claimed(ClaimReply::refused(status));
     /// Like `ClaimShared`, for a user token.
     38 ClaimSharedWithUserToken(c: ClaimWithToken), shard: &c.claim.device.user, stores: true,
+        refusal: |status| Reply::Claimed(ClaimReply::refused(status));
+    /// Starts a new session for an earlier tab, which has kept its mailbox.
+    39 ResumeTab(c: ResumeTab), shard: &c.login.claim.device.user, stores: true,
         refusal: |status| Reply::Claimed(ClaimReply::refused(status));
 }
 

@@ -18,6 +18,7 @@
 mod held_dir;
 pub(crate) mod map;
 mod read_only;
+pub mod read_pool;
 mod real;
 pub mod sim;
 

@@ -41,13 +41,16 @@ mod error;
 #[cfg(test)]
 mod format_tests;
 mod frame;
+pub mod gather;
 mod group_commit;
 mod group_state;
+mod id;
 mod index;
 pub mod inspect;
 pub mod limits;
 mod newest_mark;
 mod options;
+mod position;
 mod read;
 mod record;
 mod recovery;
@@ -75,7 +78,9 @@ pub use deferred_write::DeferredWrite;
 pub use error::{AppendError, FileError, LogOpenError, ReadError};
 pub use frame::LogPlace;
 pub use group_state::GroupState;
+pub use id::{EntryPayload, GroupId, LogId, META_GROUP, group_of_shard};
 pub use options::{LogOptions, WriteMethod, WriterMode};
+pub use position::Position;
 pub use read::PinnedEntry;
 pub use record::Record;
 pub use stats::{LogStats, OldestSegment, Space, SpaceLevel};
@@ -94,7 +99,6 @@ use self::shared::LogShared;
 use self::writer::FrameWriter;
 use crate::budget::BackgroundBudget;
 use crate::fs::{FileLock, Files};
-use crate::{EntryPayload, GroupId, LogId};
 
 /// A handle to an open log. Clones share the log.
 ///
@@ -104,9 +108,9 @@ use crate::{EntryPayload, GroupId, LogId};
 /// ```
 /// use std::sync::Arc;
 /// use bytes::Bytes;
-/// use switchboard_engine::fs::RealFiles;
-/// use switchboard_engine::log::{Log, LogOptions, Record};
-/// use switchboard_engine::{EntryPayload, LogId};
+/// use switchboard_engine::internal::fs::RealFiles;
+/// use switchboard_engine::{LogOptions, internal::log::{Log, Record}};
+/// use switchboard_engine::{LogId, internal::EntryPayload};
 ///
 /// # let dir = tempfile::tempdir()?;
 /// let options = LogOptions { segment_bytes: 64 * 1024, ..LogOptions::default() };
@@ -189,7 +193,7 @@ impl Log {
     /// The threads for clients' reads from the files in the log's directory.
     #[doc(hidden)]
     #[must_use]
-    pub fn read_pool(&self) -> &Arc<crate::read_pool::ReadPool> {
+    pub fn read_pool(&self) -> &Arc<crate::fs::read_pool::ReadPool> {
         &self.shared().read_pool
     }
 

@@ -4,11 +4,15 @@
 //! Android, `FlushFileBuffers` on Windows, and `F_FULLFSYNC` on Apple's systems, where `fsync`
 //! leaves the data in the cache of the drive.
 
+mod machine_memory;
+pub(crate) mod memory_trim;
+pub(crate) mod prefetch;
 #[cfg(unix)]
 mod unix;
 #[cfg(windows)]
 mod windows;
 
+pub use machine_memory::{MachineMemory, MemorySample};
 #[cfg(target_os = "linux")]
 pub use unix::count_queued_socket_bytes;
 #[cfg(unix)]

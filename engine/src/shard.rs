@@ -54,17 +54,20 @@ use self::{
     current_session_index::CurrentSessionIndex, damage::LostBodies, mapped_writes::MappedWriter,
 };
 use crate::{
-    ApplyError, CheckpointMeta, EntryPayload, FormatFeature, GroupId, HandOver, HandOverCommand,
-    LogId, META_GROUP, MetaState, Reply, Rules, ShardRange, ShardStats,
     budget::{BackgroundBudget, JobGuard, Urgency, is_job_urgent},
+    command::{HandOverCommand, Reply, Rules},
+    format::FormatFeature,
     fs::{Files, ReadOnlyFiles},
     limits::{REPLAY_READ_BYTES, TRIM_RECORDS_MAX},
-    log::{GroupState, Log},
+    log::{EntryPayload, GroupId, GroupState, Log, LogId, META_GROUP},
     planted,
-    state::{GroupHeader, ReplicatedState, StateSnapshot},
+    state::{
+        ApplyError, GroupHeader, HandOver, MetaState, ReplicatedState, ShardRange, ShardStats,
+        StateSnapshot,
+    },
     storage::{
         body_files::{self, BodyFileUsage, BodyFiles},
-        checkpoint::{CheckpointFiles, remove_all as remove_checkpoints},
+        checkpoint::{CheckpointFiles, CheckpointMeta, remove_all as remove_checkpoints},
         id_files::{self, IdFiles},
         remove_files,
     },
@@ -212,11 +215,11 @@ impl Shard {
 
     /// Converts between log time and Unix time. They are equal until a date is corrected.
     #[must_use]
-    pub fn calendar(&self) -> crate::Calendar {
+    pub fn calendar(&self) -> crate::time::Calendar {
         self.state.load().calendar()
     }
 
-    /// Whether [`Command::Init`](crate::Command::Init) has been applied.
+    /// Whether [`Command::Init`](crate::command::Command::Init) has been applied.
     #[must_use]
     pub fn is_initialized(&self) -> bool {
         self.state().header().is_initialized
@@ -228,7 +231,7 @@ impl Shard {
         self.state().rules()
     }
 
-    /// The shard's active format, raised by [`Command::RaiseFormat`](crate::Command).
+    /// The shard's active format, raised by [`Command::RaiseFormat`](crate::command::Command).
     #[must_use]
     pub fn format(&self) -> u32 {
         self.state.load().format()

@@ -17,6 +17,7 @@
 //! | `marks`, `repeats` | let a call take effect once, however late its attempts arrive |
 //! | `hand_over` | gives half of the users to a new group |
 //! | `meta` | nodes, gateways and the placement of replicas |
+//! | `cell_map`, `shard_range` | which cell has a shard, and which shard has a user or key |
 //! | `seqlock` | lets readers without a lock detect a concurrent write |
 //! | `snapshot` | the state as of one entry, for checkpoints and exports |
 //!
@@ -27,6 +28,7 @@
 //! Message bodies are not part of this state. It stores only their locations on disk.
 
 mod apply;
+mod cell_map;
 mod hand_over;
 mod header;
 mod marks;
@@ -34,10 +36,12 @@ mod messaging;
 mod meta;
 mod repeats;
 mod seqlock;
+mod shard_range;
 mod snapshot;
 mod values;
 
 pub use apply::ApplyError;
+pub use cell_map::{CellId, CellInfo, CellMap, CellMove, CellPhase, ShardOwner};
 pub(crate) use header::GroupHeader;
 pub use header::{HandOver, HandOverPhase};
 pub(crate) use marks::MarkBuckets;
@@ -65,6 +69,7 @@ pub use meta::{
     ShardSplit,
 };
 pub(crate) use meta::{decode_meta, encode_meta};
+pub use shard_range::ShardRange;
 pub(crate) use snapshot::StateSnapshot;
 pub(crate) use values::{
     DefragmentationProgress, ScanDirection, ValueSnapshot, decide, resolve_expiry,
@@ -96,8 +101,12 @@ use self::{
     values::ValueState,
 };
 use crate::{
-    GroupId, KeyRouting, LogId, Position, ValueKey, command::Rules,
-    limits::EXPIRED_REVOCATIONS_PER_ENTRY, planted,
+    command::Rules,
+    format::FORMAT_RESUMED_TABS,
+    limits::EXPIRED_REVOCATIONS_PER_ENTRY,
+    log::{GroupId, LogId, Position},
+    planted,
+    value::{KeyRouting, ValueKey},
 };
 
 /// The bytes on disk that are assumed for a user, for a revocation, and for a message beyond its body.
@@ -135,7 +144,7 @@ struct ApplyContext {
     hashes: CommandHashes,
     expired_messages: Cell<u64>,
     /// The tabs that the current command has ended as a side effect.
-    ended_tabs: RefCell<Vec<crate::Session>>,
+    ended_tabs: RefCell<Vec<crate::command::Session>>,
 }
 
 impl ApplyContext {
@@ -262,7 +271,7 @@ impl ReplicatedState {
         self.header.read().log_time_ms
     }
 
-    pub(crate) fn calendar(&self) -> crate::Calendar {
+    pub(crate) fn calendar(&self) -> crate::time::Calendar {
         self.header.read().calendar.clone()
     }
 
@@ -320,7 +329,7 @@ impl ReplicatedState {
         records + totals.mailboxes.bytes + self.values.table.lock().size.stored
     }
 
-    /// No message, value or revocation expires before the returned time; `None` if nothing expires.
+    /// No message, tab, value or revocation expires before the returned time; `None` if nothing expires.
     pub(crate) fn next_expiry_ms(&self) -> Option<u64> {
         let values = self.values.table.lock();
         let value_ms = if values.is_flushing() { Some(0) } else { values.next_expiry_ms() };
@@ -371,6 +380,9 @@ impl ReplicatedState {
             && !planted::COPY_OWNS_FILES.is_planted()
         {
             self.values.table.lock().remove_all(&namespace, 0);
+        }
+        if self.format() >= FORMAT_RESUMED_TABS {
+            self.sessions().forbid_resuming_any_tab();
         }
         let mut header = self.header.write();
         header.generation = generation;

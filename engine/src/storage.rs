@@ -10,10 +10,10 @@
 //! directory offline, including the log. [`backup`] reads and writes the backup of a cluster.
 //! [`owner`] tells the directory of an embedded store from that of a node.
 
-#[doc(hidden)]
 pub mod backup;
 pub(crate) mod body_files;
 pub(crate) mod checkpoint;
+pub(crate) mod compaction;
 pub(crate) mod id_files;
 pub mod owner;
 pub mod scrub;

@@ -20,6 +20,7 @@ mod async_values;
 mod backend;
 mod batch;
 mod checkpointer;
+mod commands;
 mod committer;
 mod compaction_mark;
 pub mod directory;
@@ -46,14 +47,15 @@ mod watch;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use parking_lot::RwLock;
 
 pub use async_store::AsyncStore;
 pub use async_values::AsyncValues;
 pub use backend::{BackendFuture, ValueBackend};
 pub use batch::Batch;
+pub use commands::StoreCommands;
 pub use error::{StoreError, StoreOpenError, StoreRestoreError, ValueError};
+pub use formats::store_format;
 pub use maintenance::StoreUsage;
 pub use turns::{UpdateTurn, UpdateTurns};
 pub use users::UserCursor;
@@ -70,14 +72,15 @@ use self::{
 };
 
 use crate::{
-    Ack, AckReply, CheckpointError, Claim, ClaimReply, Clock, Command, CommandStatus, DeviceId,
-    Enqueue, EnqueueReply, Expiry, FORMAT_ACCESS, LogId, MailboxStat, Page, Purge, PurgeReply,
-    Release, Reply, Rules, SessionRecord, Shard, ShardStats, SystemClock, Unregister,
-    UnregisterReply, UserPresence, Value, ValueInfo, ValueStats,
+    command::{Command, CommandStatus, DeviceId, Reply, Rules},
     fs::{Files, RealFiles},
     limits::STORE_CHECKPOINT_BYTES,
-    log::LogOptions,
+    log::{LogId, LogOptions},
+    shard::{CheckpointError, Shard},
+    state::{MailboxStat, ShardStats},
     storage::owner::STORE_GROUP as GROUP,
+    time::{Clock, SystemClock},
+    value::{Expiry, Value, ValueInfo, ValueStats},
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -264,111 +267,10 @@ impl Store {
         self.read_shard(Shard::value_stats).unwrap_or_default()
     }
 
-    /// The session directory and the offline queue: connections, messages and presence. It is built
-    /// from the calls on sessions and mailboxes below, which leave epochs, paging and waiting to the
-    /// caller.
+    /// The session directory and the offline queue: connections, messages and presence.
     #[must_use]
     pub fn directory(&self) -> directory::blocking::Directory {
         directory::blocking::Directory(self.directory.to_directory(CallStyle::Blocking))
-    }
-
-    /// Records that a device is connected, through connection `connection` of gateway `gateway`.
-    /// The caller chooses both numbers. The newest claim wins.
-    pub fn claim(
-        &self,
-        device: &DeviceId,
-        gateway: u32,
-        connection: u64,
-    ) -> Result<ClaimReply, StoreError> {
-        self.check_space()?;
-        let command = Command::Claim(Claim {
-            device: device.clone(),
-            gateway_id: gateway,
-            incarnation: 0,
-            connection_id: connection,
-            push_token: Bytes::new(),
-        });
-        match self.commit_one(command)? {
-            Reply::Claimed(claimed) if claimed.status == CommandStatus::Ok => Ok(claimed),
-            reply => Err(refused_error(&reply)),
-        }
-    }
-
-    /// Ends the session with this epoch, or any session if `epoch` is 0. Returns false if `epoch`
-    /// is not 0 and the device has no session with this epoch.
-    pub fn release(&self, device: &DeviceId, epoch: u64) -> Result<bool, StoreError> {
-        match self.commit_one(Command::Release(Release { device: device.clone(), epoch }))? {
-            Reply::Released(released) => Ok(released.status == CommandStatus::Ok),
-            reply => Err(refused_error(&reply)),
-        }
-    }
-
-    /// Removes a device with its session and its mailbox. The primary device remains, with an empty
-    /// mailbox.
-    pub fn unregister(&self, device: &DeviceId) -> Result<UnregisterReply, StoreError> {
-        match self.commit_one(Command::Unregister(Unregister { device: device.clone() }))? {
-            Reply::Unregistered(unregistered) => Ok(unregistered),
-            reply => Err(refused_error(&reply)),
-        }
-    }
-
-    /// Stores messages, durably. Returns one reply for each message, in order. A refused message
-    /// does not affect the others. If the disk becomes full during a large batch, the remaining
-    /// messages are refused as [`CommandStatus::Overloaded`].
-    pub fn enqueue(&self, items: &[Enqueue]) -> Result<Vec<EnqueueReply>, StoreError> {
-        self.check_space()?;
-        let commands: Vec<_> = items.iter().cloned().map(Command::Enqueue).collect();
-        // Only a store whose directory is in use copies waiting messages to new devices.
-        let format = self.shard.format();
-        let has_directory = format >= FORMAT_ACCESS || self.committer.listeners.is_listening();
-        if has_directory && let Some(raise) = formats::find_format_raise(format, &commands) {
-            self.commit_one(raise)?;
-        }
-        self.commit_batch(commands, EnqueueReply::refused, |reply| match reply {
-            Reply::Enqueued(enqueued) => Ok(enqueued),
-            reply => Err(refused_error(&reply)),
-        })
-    }
-
-    /// Removes all messages up to and including `up_to_seq`.
-    pub fn ack(&self, device: &DeviceId, up_to_seq: u64) -> Result<AckReply, StoreError> {
-        self.ack_fenced(device, 0, up_to_seq, &[])
-    }
-
-    /// Removes all messages up to and including `up_to_seq`, and the messages with the seqs in
-    /// `seqs` (at most 1,024). If the device's session has another epoch, the status is `Fenced`
-    /// and nothing changes. An epoch of 0 matches any session.
-    pub fn ack_fenced(
-        &self,
-        device: &DeviceId,
-        epoch: u64,
-        up_to_seq: u64,
-        seqs: &[u64],
-    ) -> Result<AckReply, StoreError> {
-        let ack = Ack { device: device.clone(), epoch, up_to_seq, seqs: seqs.to_vec() };
-        match self.commit_one(Command::Ack(ack))? {
-            Reply::Acked(acked) => Ok(acked),
-            reply => Err(refused_error(&reply)),
-        }
-    }
-
-    /// Removes messages of several devices with one sync. Returns one reply for each item, in
-    /// order. A refused item does not affect the others.
-    pub fn ack_batch(&self, items: &[Ack]) -> Result<Vec<AckReply>, StoreError> {
-        let commands = items.iter().cloned().map(Command::Ack);
-        self.commit_batch(commands.collect(), AckReply::refused, |reply| match reply {
-            Reply::Acked(acked) => Ok(acked),
-            reply => Err(refused_error(&reply)),
-        })
-    }
-
-    /// Removes all messages from a mailbox.
-    pub fn purge(&self, device: &DeviceId, reason: &str) -> Result<PurgeReply, StoreError> {
-        let reason = Bytes::copy_from_slice(reason.as_bytes());
-        match self.commit_one(Command::Purge(Purge { device: device.clone(), reason }))? {
-            Reply::Purged(purged) => Ok(purged),
-            reply => Err(refused_error(&reply)),
-        }
     }
 
     /// Changes the limits. Refuses them as `Invalid` unless they [are valid](Rules::is_valid).
@@ -376,42 +278,6 @@ impl Store {
         match self.commit_one(Command::SetRules(rules))? {
             Reply::Done(CommandStatus::Ok) => Ok(()),
             reply => Err(refused_error(&reply)),
-        }
-    }
-
-    /// Reads messages with a seq above `after_seq`, in order. Stops at `messages_max` messages,
-    /// 1,024 messages or 4 MiB of bodies, but returns at least one message if there is any. It
-    /// returns no expired message.
-    pub fn fetch(
-        &self,
-        device: &DeviceId,
-        after_seq: u64,
-        messages_max: usize,
-    ) -> Result<Page, StoreError> {
-        self.committer.fetch(device, after_seq, messages_max, usize::MAX)
-    }
-
-    /// The sessions and devices of a user.
-    pub fn locate(&self, user: &[u8]) -> UserPresence {
-        self.read_shard(|shard| shard.locate(user)).unwrap_or_else(unknown_presence)
-    }
-
-    /// The sessions and devices of several users, in the same order. Faster than one call per user.
-    pub fn locate_batch(&self, users: &[&[u8]]) -> Vec<UserPresence> {
-        let found = self.read_shard(|shard| shard.locate_batch(users));
-        found.unwrap_or_else(|| vec![unknown_presence(); users.len()])
-    }
-
-    /// The session of a device.
-    pub fn session(&self, user: &[u8], device: u16) -> Option<SessionRecord> {
-        self.read_shard(|shard| shard.session(user, device))?
-    }
-
-    /// Appends the session of each user's primary device to `out`, in the order of `users`. Faster
-    /// than one call per user.
-    pub fn sessions_batch(&self, users: &[&[u8]], out: &mut Vec<Option<SessionRecord>>) {
-        if self.read_shard(|shard| shard.sessions_batch(users, out)).is_none() {
-            out.extend(users.iter().map(|_| None));
         }
     }
 
@@ -505,44 +371,10 @@ impl Store {
         self.commit(vec![command])?.pop().ok_or(StoreError::Closed)
     }
 
-    /// Commits the valid commands. `refuse` creates the reply for every other command: an invalid
-    /// one, or one that found the disk full.
-    fn commit_batch<T>(
-        &self,
-        commands: Vec<Command>,
-        refuse: impl Fn(CommandStatus) -> T,
-        convert: impl Fn(Reply) -> Result<T, StoreError>,
-    ) -> Result<Vec<T>, StoreError> {
-        let checks: Vec<_> = commands.iter().map(Command::check).collect();
-        let mut valid = Vec::with_capacity(commands.len());
-        for (command, check) in commands.into_iter().zip(&checks) {
-            if check.is_ok() {
-                valid.push(command);
-            }
-        }
-        let mut replies = self.commit(valid)?.into_iter();
-        let mut results = Vec::with_capacity(checks.len());
-        for check in checks {
-            let result = if let Err(status) = check {
-                refuse(status)
-            } else if let Some(reply) = replies.next() {
-                convert(reply)?
-            } else {
-                refuse(CommandStatus::Overloaded)
-            };
-            results.push(result);
-        }
-        Ok(results)
-    }
-
     fn commit(&self, commands: Vec<Command>) -> Result<Vec<Reply>, StoreError> {
         self.check_writable()?;
         self.committer.commit(commands)
     }
-}
-
-fn unknown_presence() -> UserPresence {
-    UserPresence { sessions: Default::default(), devices: Default::default() }
 }
 
 /// Converts a reply that does not have the expected form or status into an error.

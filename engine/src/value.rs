@@ -39,7 +39,7 @@ impl fmt::Debug for Value {
 }
 
 impl Value {
-    /// Builds a value that another node has read, for a [`ValueBackend`](crate::ValueBackend).
+    /// Builds a value that another node has read, for a [`ValueBackend`](crate::store::ValueBackend).
     ///
     /// # Errors
     /// If `data` is longer than any string.
@@ -162,7 +162,8 @@ impl ValueInfo {
     /// The first Unix millisecond in which the value is gone; `None` if it does not expire.
     #[must_use]
     pub fn expires_at_ms(&self) -> Option<u64> {
-        let to_unix_ms = |at_ms| crate::dates::subtract_offset(at_ms, self.1).min(i64::MAX as u64);
+        let to_unix_ms =
+            |at_ms| crate::time::dates::subtract_offset(at_ms, self.1).min(i64::MAX as u64);
         self.expires_at_log_time_ms().map(to_unix_ms)
     }
 

@@ -3,7 +3,10 @@
 
 use std::path::{Path, PathBuf};
 
-use switchboard_engine::{DeviceId, EntryPayload, LogId, ShardOpenError, fs::sim::SimFiles};
+use switchboard_engine::{
+    DeviceId, LogId, ShardOpenError,
+    internal::{EntryPayload, fs::sim::SimFiles},
+};
 
 use crate::{
     SeedInput,

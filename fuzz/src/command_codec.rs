@@ -3,14 +3,17 @@
 
 use bytes::Bytes;
 use switchboard_engine::{
-    AccessChange, AccessCommand, AccessMark, AccessPolicy, AddApiKey, BudgetCharge, CancelClaim,
-    ClaimKey, ClaimWithToken, Command, CommandStatus, DeviceId, EndIncarnation, Enqueue,
-    EnqueueForDevices, EnqueueFromUser, EntryBuilder, EntryReader, Erase, ForgetPushToken,
-    GatewayKind, Init, InitCluster, MarkId, PlacementIntent, PublishKeys, Purge, PushError,
-    RaiseFormat, RegisterGateway, Release, RemoveApiKey, Revoke, Rules, SetDeviceList, SetNode,
-    SetPlacement, Sweep, Unregister, ValueBatch, ValueOperation,
-    command::{DecodedCommand, ENTRY_HEAD_BYTES, RecordHead},
-    limits::SMALL_VALUE_BYTES_MAX,
+    CommandStatus, DeviceId, Rules,
+    internal::{
+        AccessChange, AccessCommand, AccessMark, AccessPolicy, AddApiKey, BudgetCharge,
+        CancelClaim, ClaimKey, ClaimWithToken, Command, EndIncarnation, Enqueue, EnqueueForDevices,
+        EnqueueFromUser, EntryBuilder, EntryReader, Erase, ForgetPushToken, GatewayKind, Init,
+        InitCluster, MarkId, PlacementIntent, PublishKeys, Purge, PushError, RaiseFormat,
+        RegisterGateway, Release, RemoveApiKey, ResumeTab, Revoke, SetDeviceList, SetNode,
+        SetPlacement, Sweep, Unregister, ValueBatch, ValueOperation,
+        command::{DecodedCommand, ENTRY_HEAD_BYTES, RecordHead},
+        limits::SMALL_VALUE_BYTES_MAX,
+    },
 };
 
 use crate::{
@@ -139,6 +142,7 @@ fn build_shard_entry() -> Vec<u8> {
     push(Command::ClaimShared(with_token.clone()));
     push(Command::ClaimWithUserToken(with_token.clone()));
     push(Command::ClaimSharedWithUserToken(with_token.clone()));
+    push(Command::ResumeTab(ResumeTab { login: with_token.clone(), has_user_token: true }));
     let login = Command::ClaimWithToken(with_token);
     push(login.clone());
     push(Command::Revoke(Revoke { device: device.clone() }));

@@ -1,7 +1,10 @@
 //! Imports files with correct CRCs and arbitrary content. An import must succeed completely or
 //! change nothing. After an import, the shard must work normally.
 
-use switchboard_engine::{Command, DeviceId, Rules, Shard};
+use switchboard_engine::{
+    DeviceId, Rules,
+    internal::{Command, Shard},
+};
 
 use crate::{
     SeedInput,
@@ -62,7 +65,7 @@ pub fn run(data: &[u8]) {
 /// Applies entries of several kinds after an import.
 fn apply_entries(replica: &mut FuzzReplica) {
     let last = replica.shard.applied().expect("an import has a last entry");
-    if last.index >= switchboard_engine::limits::LOG_INDEX_MAX - 4 {
+    if last.index >= switchboard_engine::internal::limits::LOG_INDEX_MAX - 4 {
         return;
     }
     let one = DeviceId::new("ann", 1);

@@ -4,9 +4,12 @@ use std::{collections::BTreeMap, ops::Range};
 
 use bytes::Bytes;
 use switchboard_engine::{
-    FieldAction::{self, Add, Increment, Put, Remove, Set},
-    Fields, SortedSet, ValueKind, ValueOperation, ValueOutcome,
-    limits::SMALL_VALUE_BYTES_MAX,
+    Fields, SortedSet, ValueKind,
+    internal::{
+        FieldAction::{self, Add, Increment, Put, Remove, Set},
+        ValueOperation, ValueOutcome,
+        limits::SMALL_VALUE_BYTES_MAX,
+    },
 };
 
 pub(crate) fn choose_operation(choice: u8) -> ValueOperation {

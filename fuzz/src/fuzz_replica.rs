@@ -4,12 +4,14 @@ use std::{path::Path, sync::Arc};
 
 use bytes::Bytes;
 use switchboard_engine::{
-    Ack, Claim, Command, DeviceId, Enqueue, EntryBuilder, EntryPayload, Expiry, GroupId,
-    ImportError, Init, LogId, MessageKind, Reply, Revoke, Rules, Shard, ShardOpenError,
-    ShardOptions, ValueCondition, ValueKey, ValueOperation, WriteValue,
-    fs::{Files, OpenMode, sim::SimFiles},
-    limits::SMALL_VALUE_BYTES_MAX,
-    log::{Log, LogOptions, Record, WriterMode},
+    DeviceId, Expiry, GroupId, ImportError, LogId, LogOptions, MessageKind, Rules, ShardOpenError,
+    internal::{
+        Ack, Claim, Command, Enqueue, EntryBuilder, EntryPayload, Init, Reply, Revoke, Shard,
+        ShardOptions, ValueCondition, ValueKey, ValueOperation, WriteValue,
+        fs::{Files, OpenMode, sim::SimFiles},
+        limits::SMALL_VALUE_BYTES_MAX,
+        log::{Log, Record, WriterMode},
+    },
 };
 
 pub(crate) const GROUP: GroupId = 1;

@@ -17,9 +17,12 @@ use std::{
 
 use bytes::Bytes;
 use switchboard_engine::{
-    EntryPayload, GroupId, LogId,
-    fs::{Files, sim::SimFiles},
-    log::{GroupState, Log, LogOpenError, Record, inspect},
+    GroupId, LogId, LogOpenError,
+    internal::{
+        EntryPayload,
+        fs::{Files, sim::SimFiles},
+        log::{GroupState, Log, Record, inspect},
+    },
 };
 
 use crate::{

@@ -3,8 +3,11 @@
 
 use bytes::Bytes;
 use switchboard_engine::{
-    Claim, ClaimWithToken, Command, DeviceId, Enqueue, EntryPayload, Erase, FORMAT_NEWEST, Init,
-    LogId, MessageKind, Position, Purge, RaiseFormat, Release, Revoke, Rules, Sweep, Unregister,
+    DeviceId, LogId, MessageKind, Rules,
+    internal::{
+        Claim, ClaimWithToken, Command, Enqueue, EntryPayload, Erase, FORMAT_NEWEST, Init,
+        Position, Purge, RaiseFormat, Release, ResumeTab, Revoke, Sweep, Unregister,
+    },
 };
 
 use crate::{
@@ -44,7 +47,7 @@ pub fn seeds() -> Vec<SeedInput> {
     // Mostly changes of fields in two keys, without conditions. Now and then come a checkpoint, a restart
     // and an import.
     let fields = |seed: u64, change: u8| {
-        let mut random = switchboard_engine::fs::sim::Random::new(seed);
+        let mut random = switchboard_engine::internal::fs::sim::Random::new(seed);
         let mut step = move |n: usize| {
             let [name, operation, choice, expiry] =
                 [2, 8, 256, 4].map(|end| random.below(end) as u8);
@@ -188,6 +191,9 @@ fn choose_command(model: &ShardModel, kind: u8, input: &mut FuzzInput<'_>) -> Co
         }
         13 if device.device > 1 => Command::ClaimSharedWithUserToken(login(device)),
         12 if device.device > 1 => Command::ClaimShared(login(device)),
+        11 if device.device > 1 && choice >= 64 => {
+            Command::ResumeTab(ResumeTab { login: login(device), has_user_token: choice >= 192 })
+        }
         10..=13 => Command::Claim(claim(device, choice)),
         14 if choice.is_multiple_of(2) => Command::ClaimWithUserToken(login(device)),
         14 => Command::ClaimWithToken(login(device)),

@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use switchboard_engine::{
-    Command, Expiry, FieldAction, Position, Reply, Shard, ValueBatch, ValueCondition, ValueKey,
-    ValueKind, ValueOperation, ValueOutcome, WriteValue,
-    limits::{SMALL_VALUE_BYTES_MAX, VALUE_REPLY_LIFE_MS},
+    Expiry, ValueKind,
+    internal::{
+        Command, FieldAction, Position, Reply, Shard, ValueBatch, ValueCondition, ValueKey,
+        ValueOperation, ValueOutcome, WriteValue,
+        limits::{SMALL_VALUE_BYTES_MAX, VALUE_REPLY_LIFE_MS},
+    },
 };
 
 use crate::{field_model, fuzz_replica::FuzzReplica, input::FuzzInput};

@@ -12,8 +12,8 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use switchboard_engine::log::{Log, Space, SpaceLevel};
-use switchboard_engine::{Command, DeviceId, MessageKind};
+use switchboard_engine::internal::log::{Log, Space, SpaceLevel};
+use switchboard_engine::{DeviceId, MessageKind, internal::Command};
 
 use crate::limits::SEGMENT_BYTES_MIN;
 use crate::planted_bugs;
@@ -99,7 +99,7 @@ pub(crate) fn may_use_reserve(
 #[cfg(test)]
 mod tests {
     use switchboard_engine::DeviceId;
-    use switchboard_engine::command::{Claim, Release};
+    use switchboard_engine::internal::{Claim, Release};
 
     use super::*;
 

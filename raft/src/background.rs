@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use switchboard_engine::budget::BackgroundBudget;
-use switchboard_engine::limits::NODE_EXPIRY_TICKS;
-use switchboard_engine::{Command, FormatFeature, MetaState};
+use switchboard_engine::internal::Command;
+use switchboard_engine::internal::budget::BackgroundBudget;
+use switchboard_engine::internal::limits::NODE_EXPIRY_TICKS;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
@@ -77,11 +77,7 @@ fn check_date(group: &Group) {
     if has_unapplied && !group.log_time().is_settled() {
         return;
     }
-    // The meta group has its format in the meta state.
-    let format = group.shard().format().max(group.shard().meta(MetaState::format));
-    let due =
-        group.log_time().find_due_command(group.is_leader(), FormatFeature::Dates.is_in(format));
-    if let Some(command) = due {
+    if let Some(command) = group.log_time().find_due_command(group.is_leader()) {
         tracing::info!(group = group.id(), ?command, "following the clocks");
         // After a failure, the next check finds the command again.
         drop(group.propose(vec![command]));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use parking_lot::Mutex;
-use switchboard_engine::CellInfo;
+use switchboard_engine::internal::CellInfo;
 use tokio::time::timeout;
 
 use crate::cell_protocol::{CellError, CellRequest, decode_response};

@@ -1,8 +1,13 @@
 //! Requests between the nodes of different cells. `docs/file-format.md` has their byte tables.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use switchboard_engine::codec::{ByteReader, put_bytes_with_u16_len, put_count, put_strings};
-use switchboard_engine::{CellGateways, CellMap, DecodeError, GroupId};
+use switchboard_engine::internal::codec::{
+    ByteReader, put_bytes_with_u16_len, put_count, put_strings,
+};
+use switchboard_engine::{
+    DecodeError, GroupId,
+    internal::{CellGateways, CellMap},
+};
 
 const VERSION: u8 = 1;
 const TEXT_BYTES_MAX: usize = u16::MAX as usize;
@@ -128,7 +133,7 @@ pub(crate) enum CopyPart {
     Hash,
     /// After this index. The answer has the last applied index, and entries.
     Entries(u64),
-    /// The answer has the current log time. Only for a shard with `FORMAT_DATES`.
+    /// The answer has the current log time. Only for a shard in format 6 or later.
     Time,
 }
 

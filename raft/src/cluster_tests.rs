@@ -4,8 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use switchboard_engine::command::SetNode;
-use switchboard_engine::{Command, CommandStatus, GroupId, META_GROUP, NodeInfo, Reply};
+use switchboard_engine::internal::SetNode;
+use switchboard_engine::{
+    CommandStatus, GroupId,
+    internal::{Command, META_GROUP, NodeInfo, Reply},
+};
 use tokio::time::{sleep, timeout};
 
 use self::network::TestNetwork;

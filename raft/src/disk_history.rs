@@ -40,10 +40,12 @@ use std::{
 use bytes::{BufMut, Bytes, BytesMut};
 use parking_lot::RwLock;
 use switchboard_engine::{
-    DecodeError,
-    codec::{ByteReader, put_count},
-    fs::Files,
-    log::{Log, LogOpenError},
+    DecodeError, LogOpenError,
+    internal::{
+        codec::{ByteReader, put_count},
+        fs::Files,
+        log::Log,
+    },
 };
 use tokio::sync::Notify;
 
@@ -379,7 +381,7 @@ impl NodeRuns {
 
 #[cfg(test)]
 mod tests {
-    use switchboard_engine::{fs::sim::SimFiles, log::LogOptions};
+    use switchboard_engine::{LogOptions, internal::fs::sim::SimFiles};
 
     use super::*;
 

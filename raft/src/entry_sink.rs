@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use switchboard_engine::Reply;
+use switchboard_engine::internal::Reply;
 use tokio::sync::Notify;
 
 use crate::NodeId;

@@ -3,9 +3,9 @@
 use std::io;
 use std::time::Duration;
 
-use switchboard_engine::log::LogOpenError;
-use switchboard_engine::owner::{DirectoryKind, STORE_GROUP, WrongDirectory};
-use switchboard_engine::{CommandStatus, Formats, GroupId, ShardOpenError};
+use switchboard_engine::LogOpenError;
+use switchboard_engine::internal::owner::{DirectoryKind, STORE_GROUP, WrongDirectory};
+use switchboard_engine::{CommandStatus, GroupId, ShardOpenError, internal::Formats};
 
 use crate::NodeId;
 use crate::limits::SHARDS_MAX;

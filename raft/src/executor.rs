@@ -23,8 +23,11 @@ use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use openraft::{ServerState, async_runtime::WatchReceiver as _};
 use switchboard_engine::{
-    Command, FetchError, Reply, Shard, ValueKey, ValueOutcome,
-    steps::{OriginId, StepValues},
+    FetchError,
+    internal::{
+        Command, Reply, Shard, ValueKey, ValueOutcome,
+        steps::{OriginId, StepValues},
+    },
 };
 use tokio::time::timeout;
 

@@ -27,7 +27,10 @@ use openraft::{
     errors::{Fatal, InitializeError, RaftError},
 };
 use parking_lot::Mutex;
-use switchboard_engine::{GroupId, HandOverPhase, Shard, log::Log};
+use switchboard_engine::{
+    GroupId,
+    internal::{HandOverPhase, Shard, log::Log},
+};
 use switchboard_tasks::BackgroundTasks;
 use tokio::{
     runtime::Handle,

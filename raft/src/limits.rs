@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-pub use switchboard_engine::limits::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX, SHARDS_MAX};
-use switchboard_engine::limits::{LONG_ENTRY_BYTES_MAX, STEP_ENTRY_BYTES_MAX};
+pub use switchboard_engine::internal::limits::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX, SHARDS_MAX};
+use switchboard_engine::internal::limits::{LONG_ENTRY_BYTES_MAX, STEP_ENTRY_BYTES_MAX};
 
 // Health
 
@@ -147,7 +147,7 @@ pub const FAILURE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// this far apart.
 pub const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
-pub use switchboard_engine::limits::{
+pub use switchboard_engine::internal::limits::{
     CLOCK_DRIFT_MAX_PART, CLOCK_JUMP_MAX_MS, LEAP_FOLLOWED_MS_MAX, STAMP_PACE_MIN_MS,
 };
 /// After a step, the store follows the clock once the clock has kept pace with monotonic time for

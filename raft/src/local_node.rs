@@ -10,10 +10,12 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use switchboard_engine::{
-    Clock, Formats, MetaState, NodeInfo, ShardOptions, SystemClock,
-    command::Rules,
-    fs::{Files, RealFiles},
-    log::{Log, LogOptions},
+    Clock, LogOptions, Rules, SystemClock,
+    internal::{
+        Formats, MetaState, NodeInfo, ShardOptions,
+        fs::{Files, RealFiles},
+        log::Log,
+    },
 };
 use switchboard_tasks::BackgroundTasks;
 use tokio::runtime::Handle;

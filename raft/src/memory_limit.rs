@@ -1,7 +1,7 @@
 //! The memory that the values on one node may take. Leaders refuse writes by it, and the controller
 //! places replicas by it.
 
-use switchboard_engine::{MachineMemory, limits::VALUE_MEMORY_BYTES_MAX};
+use switchboard_engine::internal::{MachineMemory, limits::VALUE_MEMORY_BYTES_MAX};
 
 /// What limits the values of one node.
 #[doc(hidden)]

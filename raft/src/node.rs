@@ -13,9 +13,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use switchboard_engine::budget::Urgency;
-use switchboard_engine::log::Log;
-use switchboard_engine::{CellMap, Formats, GroupId, NodeInfo};
+use switchboard_engine::internal::budget::Urgency;
+use switchboard_engine::internal::log::Log;
+use switchboard_engine::{
+    GroupId,
+    internal::{CellMap, Formats, NodeInfo},
+};
 use tokio::sync::watch;
 
 use self::parts::NodeParts;

@@ -61,7 +61,7 @@ type OpenRaft = Raft<TypeConfig, StateMachine>;
 
 impl GroupRaft {
     /// True if this replica leads, and `shard` has all that is committed.
-    pub(crate) fn has_lease(&self, shard: &switchboard_engine::Shard) -> bool {
+    pub(crate) fn has_lease(&self, shard: &switchboard_engine::internal::Shard) -> bool {
         let applied = || shard.applied().map(|at| at.index);
         self.read_index_by_lease().is_some_and(|index| applied() >= Some(index))
     }

@@ -1,6 +1,6 @@
 //! Bugs that tests plant in this crate. Each bug is of a kind that was found in other systems.
 
-pub use switchboard_engine::planted::PlantedBug;
+pub use switchboard_engine::internal::planted::PlantedBug;
 
 /// Entries are reported as durable before they are written.
 pub const ANSWER_BEFORE_SYNC: PlantedBug = PlantedBug("answer-before-sync");

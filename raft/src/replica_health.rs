@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use switchboard_engine::Shard;
+use switchboard_engine::internal::Shard;
 use switchboard_tasks::BackgroundTasks;
 
 use crate::{NodeId, planted_bugs, tasks};

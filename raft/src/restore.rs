@@ -25,13 +25,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use openraft::Membership;
-use switchboard_engine::backup::{BackupError, BackupReader, Manifest, Part};
-use switchboard_engine::fs::{Files, RealFiles};
-use switchboard_engine::log::{AppendError, LogOpenError, LogOptions};
-use switchboard_engine::owner::STORE_GROUP;
+use switchboard_engine::internal::backup::{BackupError, BackupReader, Manifest, Part};
+use switchboard_engine::internal::fs::{Files, RealFiles};
+use switchboard_engine::internal::owner::STORE_GROUP;
+use switchboard_engine::{AppendError, LogOpenError, LogOptions};
 use switchboard_engine::{
-    Clock as _, GroupId, ImportError, Position, Restoration, ShardOpenError, ShardStats,
-    StoreOpenError, SystemClock, WrongDirectory,
+    Clock as _, GroupId, ImportError, ShardOpenError, ShardStats, StoreOpenError, SystemClock,
+    WrongDirectory,
+    internal::{Position, Restoration},
 };
 
 pub use self::cluster::{ClusterLayout, RestoredNode, restore_cluster};

@@ -14,11 +14,14 @@ use std::{
 };
 
 use switchboard_engine::{
-    GroupId, LogId, META_GROUP, MetaState, Shard, WrongDirectory,
-    backup::{BackupWriter, Manifest, Part},
-    fs::{Files, OpenMode},
-    log::{Log, LogOpenError},
-    owner::open_node_log_read_only,
+    GroupId, LogId, LogOpenError, WrongDirectory,
+    internal::{
+        META_GROUP, MetaState, Shard,
+        backup::{BackupWriter, Manifest, Part},
+        fs::{Files, OpenMode},
+        log::Log,
+        owner::open_node_log_read_only,
+    },
 };
 
 use crate::{

@@ -10,7 +10,7 @@
 
 use std::cell::Cell;
 
-use switchboard_engine::fs::sim::Random;
+use switchboard_engine::internal::fs::sim::Random;
 
 pub use crate::openraft::runtime::RaftRuntime as SimRuntime;
 pub use crate::restore::restore_node;

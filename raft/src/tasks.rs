@@ -10,7 +10,7 @@
 use std::{any::Any, sync::Arc};
 
 use futures::future::BoxFuture;
-use switchboard_engine::Shard;
+use switchboard_engine::internal::Shard;
 use tokio::sync::watch::{Receiver, error::RecvError};
 use tokio::task::{JoinError, JoinHandle};
 

@@ -13,7 +13,10 @@ use switchboard_benches::peers::session_tables::{LockedMaps, SessionTable, UserV
 use switchboard_benches::workload::{
     BODY_BYTES, ShardDriver, UserName, claim, device, message, user,
 };
-use switchboard_engine::{Ack, Command, Rules};
+use switchboard_engine::{
+    Rules,
+    internal::{Ack, Command},
+};
 
 #[global_allocator]
 static ALLOCATOR: switchboard_allocator::Allocator = switchboard_allocator::Allocator;

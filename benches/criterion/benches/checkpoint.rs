@@ -10,8 +10,8 @@ use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, Criterion, Throughput, criterion_group, criterion_main};
 use switchboard_benches::peers::embedded_queues::{NewMessage, PEER_QUEUES, PeerQueue};
 use switchboard_benches::workload::{BODY_BYTES, ShardDriver, claim, message, user};
-use switchboard_engine::fs::{Files, OpenMode, RealFiles};
-use switchboard_engine::{Command, Rules};
+use switchboard_engine::internal::fs::{Files, OpenMode, RealFiles};
+use switchboard_engine::{Rules, internal::Command};
 
 #[global_allocator]
 static ALLOCATOR: switchboard_allocator::Allocator = switchboard_allocator::Allocator;

@@ -10,7 +10,10 @@ use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, Criterion, Throughput, criterion_group, criterion_main};
 use switchboard_benches::peers::embedded_queues::{NewMessage, PEER_QUEUES, PeerQueue};
 use switchboard_benches::workload::{BODY_BYTES, STAMP_MS, ShardDriver, message, user};
-use switchboard_engine::{Command, Rules, limits::EXPIRY_ROUND_MS};
+use switchboard_engine::{
+    Rules,
+    internal::{Command, limits::EXPIRY_ROUND_MS},
+};
 
 #[global_allocator]
 static ALLOCATOR: switchboard_allocator::Allocator = switchboard_allocator::Allocator;

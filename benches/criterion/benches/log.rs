@@ -9,9 +9,12 @@ use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, Criterion, Throughput, criterion_group, criterion_main};
 use switchboard_benches::peers::embedded_queues::{NewMessage, PEER_QUEUES, PeerQueue};
 use switchboard_benches::workload::{BODY_BYTES, user};
-use switchboard_engine::fs::{Files, OpenMode, RealFiles};
-use switchboard_engine::log::{Log, LogOptions, Record};
-use switchboard_engine::{EntryPayload, LogId};
+use switchboard_engine::internal::fs::{Files, OpenMode, RealFiles};
+use switchboard_engine::{LogId, internal::EntryPayload};
+use switchboard_engine::{
+    LogOptions,
+    internal::log::{Log, Record},
+};
 
 #[global_allocator]
 static ALLOCATOR: switchboard_allocator::Allocator = switchboard_allocator::Allocator;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use switchboard_engine::fs::{FileHandle, Files, OpenMode, RealFiles};
+use switchboard_engine::internal::fs::{FileHandle, Files, OpenMode, RealFiles};
 
 const BARE_FILE_BYTES: u64 = 8 << 20;
 const BLOCK_BYTES: usize = 4096;

@@ -5,7 +5,7 @@
 
 use foldhash::fast::FixedState;
 use parking_lot::RwLock;
-use switchboard_engine::SessionRecord;
+use switchboard_engine::internal::SessionRecord;
 
 use crate::workload::messenger_users::{LIST_OF_TWO, PUSH_TOKEN, sessions};
 use crate::workload::sized_user;

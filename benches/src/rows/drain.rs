@@ -6,8 +6,6 @@
 //! always`) has a stream per recipient and gets pipelines of `XRANGE` and `XDEL` over TCP. `redb` and
 //! `fjall` read a range per recipient and remove the messages in one durable transaction. Latency
 //! is the time for 64 recipients.
-//!
-//! One more figure uses the calls of `Store`: a `fetch` for each recipient, and one `ack_batch` for 64.
 
 mod directory;
 #[cfg(feature = "peers")]
@@ -19,7 +17,7 @@ use std::time::Instant;
 
 use anyhow::{Result, anyhow, bail, ensure};
 use serde::{Deserialize, Serialize};
-use switchboard_engine::{Ack, CommandStatus, Options, Store};
+use switchboard_engine::{Directory, Options, Store};
 
 use self::directory::{connect_all, drain_connections};
 use crate::entry::{ReportEntry, cost, load};
@@ -28,13 +26,12 @@ use crate::peers::PeerOutcome;
 use crate::peers::redis::{DURABLE, RedisClient, RedisServer, RedisValue, stream_of};
 use crate::probe;
 use crate::run::{BenchRun, create_scratch_dir};
-use crate::workload::{device, message};
+use crate::workload::{device, send_messages};
 
 const RECIPIENTS: u64 = 100_000;
 const MESSAGES_PER_RECIPIENT: u64 = 2;
 /// Recipients that are served together.
 const BATCH_RECIPIENTS: u64 = 64;
-const PAGE_MESSAGES: usize = 100;
 /// Messages per call while mailboxes are filled.
 const FILL_BATCH: u64 = 1_000;
 /// The target, as a multiple of each peer's rate.
@@ -44,25 +41,15 @@ const TIMES_PEER: f64 = 3.0;
 pub(super) struct DrainArguments {
     dir: PathBuf,
     recipients: u64,
-    calls: DrainCalls,
-}
-
-#[derive(Clone, Copy, Serialize, Deserialize)]
-enum DrainCalls {
-    Directory,
-    Store,
 }
 
 pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let recipients = run.scaled(RECIPIENTS);
-    let drain = |recipients: u64, calls| -> Result<Throughput> {
+    let drain = |recipients: u64| -> Result<Throughput> {
         run.print_progress(format_args!("C9: {recipients} recipients"));
-        probe::run("drain", &DrainArguments { dir: run.dir().to_owned(), recipients, calls })
+        probe::run("drain", &DrainArguments { dir: run.dir().to_owned(), recipients })
     };
-    let by_directory = |recipients| drain(recipients, DrainCalls::Directory);
-    let results =
-        [by_directory(recipients / 4)?, by_directory(recipients)?, by_directory(recipients * 4)?];
-    let by_store = drain(recipients, DrainCalls::Store)?;
+    let results = [drain(recipients / 4)?, drain(recipients)?, drain(recipients * 4)?];
     run.print_progress("C9: Redis");
     let redis = PeerOutcome::of_redis("over TCP, synced", measure_redis_drain(run, recipients));
     let throughput = results[1];
@@ -80,7 +67,6 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
         compared("C9.rate", &redis),
         compared("C9.rate.redb", &PeerOutcome::new("redb", redb)),
         compared("C9.rate.fjall", &PeerOutcome::new("fjall", fjall)),
-        load("C9.rate.store", "the same by `Store::fetch` and `Store::ack_batch`", by_store),
         cost("C9.cpu", "CPU per message", throughput.cpu_us, "us"),
         ReportEntry::growth("C9.growth", growth, costs),
     ])
@@ -105,46 +91,21 @@ fn measure_embedded_queues(_: &BenchRun, _: u64) -> [Result<Throughput>; 2] {
 pub(super) fn drain_store(arguments: &DrainArguments) -> Result<Throughput> {
     let scratch = create_scratch_dir(&arguments.dir)?;
     let recipients = arguments.recipients;
-    let store = Store::open(scratch.path(), Options::default())?;
-    fill_mailboxes(&store, recipients)?;
-    if matches!(arguments.calls, DrainCalls::Store) {
-        return measure_batches(std::process::id(), recipients, |batch| {
-            drain_mailboxes(&store, batch)
-        });
-    }
-    let connections = connect_all(&store.into(), (0..recipients).map(device))?;
+    let directory = Directory::from(Store::open(scratch.path(), Options::default())?);
+    fill_mailboxes(&directory, recipients)?;
+    let connections = connect_all(&directory, (0..recipients).map(device))?;
     measure_batches(std::process::id(), recipients, |batch| {
         let batch = &connections[batch.start as usize..batch.end as usize];
         drain_connections(batch, MESSAGES_PER_RECIPIENT)
     })
 }
 
-fn fill_mailboxes(store: &Store, recipients: u64) -> Result<()> {
+fn fill_mailboxes(directory: &Directory, recipients: u64) -> Result<()> {
     let messages = recipients * MESSAGES_PER_RECIPIENT;
     for first in (0..messages).step_by(FILL_BATCH as usize) {
-        let numbers = first..(first + FILL_BATCH).min(messages);
-        let batch: Vec<_> = numbers.map(|n| message(n, n % recipients)).collect();
-        let results = store.enqueue(&batch)?;
-        let is_stored = results.iter().all(|result| result.status == CommandStatus::Ok);
-        ensure!(is_stored, "the store refused a message");
+        send_messages(directory, first..(first + FILL_BATCH).min(messages), |n| n % recipients)?;
     }
     Ok(())
-}
-
-/// Returns the number of drained messages.
-fn drain_mailboxes(store: &Store, recipients: Range<u64>) -> Result<u64> {
-    let mut acks = Vec::with_capacity(BATCH_RECIPIENTS as usize);
-    let mut fetched = 0;
-    for device in recipients.map(device) {
-        let page = store.fetch(&device, 0, PAGE_MESSAGES)?;
-        let up_to_seq = page.messages.last().map_or(0, |message| message.seq);
-        acks.push(Ack { device, epoch: 0, up_to_seq, seqs: Vec::new() });
-        fetched += page.messages.len() as u64;
-    }
-    let results = store.ack_batch(&acks)?;
-    let removed: u64 = results.iter().map(|result| u64::from(result.removed)).sum();
-    ensure!(fetched == removed, "acks removed {removed} of {fetched} messages");
-    Ok(fetched)
 }
 
 /// Calls `drain` for each batch of recipients. It returns the number of messages that it drained.

@@ -25,7 +25,8 @@ use std::{ops::Range, path::PathBuf, time::Duration};
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use switchboard_engine::{
-    Ack, Command, DeviceId, Enqueue, PRIMARY_DEVICE, Release, Rules, Shard, limits::DEDUP_SLICES,
+    DeviceId, PRIMARY_DEVICE, Rules,
+    internal::{Ack, Command, Enqueue, Release, Shard, limits::DEDUP_SLICES},
 };
 
 use crate::entry::{ReportEntry, cost};

@@ -18,7 +18,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use serde::{Deserialize, Serialize};
-use switchboard_engine::{Rules, Shard};
+use switchboard_engine::{Rules, internal::Shard};
 
 use crate::entry::{ReportEntry, cost, rate};
 use crate::measure::{own_anonymous_bytes, timed};

@@ -20,7 +20,10 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
-use switchboard_engine::{Ack, Command, Reply, Rules, limits::STORE_CHECKPOINT_BYTES};
+use switchboard_engine::{
+    Rules,
+    internal::{Ack, Command, Reply, limits::STORE_CHECKPOINT_BYTES},
+};
 
 use crate::counting_files::CountingFiles;
 use crate::entry::{ReportEntry, cost};

@@ -3,7 +3,8 @@
 
 use bytes::Bytes;
 use switchboard_engine::{
-    Claim, Command, DeviceId, PublishKeys, SessionRecord, SetDeviceList, SetListedDevices,
+    DeviceId,
+    internal::{Claim, Command, PublishKeys, SessionRecord, SetDeviceList, SetListedDevices},
 };
 
 use super::{DEVICE_LIST_BYTES, ONE_TIME_KEYS, PUBLIC_KEY_BYTES, STAMP_MS, mix, sized_user};

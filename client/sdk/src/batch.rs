@@ -22,8 +22,8 @@ pub(crate) use self::{
     split::{NodeBatch, ResultMerge, split_by_node},
 };
 use crate::{
-    Error,
     core::{AnyResponse, CallTarget, ClientCore, OutgoingCall, UnaryMethod},
+    error::Error,
     retries::{CallOutcome, RetryPolicy},
 };
 

@@ -25,8 +25,14 @@ use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::DropGuard;
 
 use crate::{
-    AddressReport, Alarms, ClientOptions, Error, core::ClientCore, error, retries::RetryPolicy,
-    value_backend::RemoteBackend, watch::GatewayWatches,
+    alarms::Alarms,
+    cluster_guard::AddressReport,
+    core::ClientCore,
+    error::{self, Error},
+    options::ClientOptions,
+    retries::RetryPolicy,
+    value_backend::RemoteBackend,
+    watch::GatewayWatches,
 };
 
 pub use self::sessions::LocatedUsers;

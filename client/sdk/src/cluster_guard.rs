@@ -27,7 +27,12 @@ use self::{
     answers::{AddressAnswer, SurveyAnswers},
     choice::{AddressVerdict, ClusterChoice},
 };
-use crate::{Alarms, ClientOptions, Error, endpoint::build_endpoint, error};
+use crate::{
+    alarms::Alarms,
+    endpoint::build_endpoint,
+    error::{self, Error},
+    options::ClientOptions,
+};
 
 /// After the first address has named its cluster, a starting client waits this long for the others.
 const LATE_ANSWER_WAIT_MAX: Duration = Duration::from_secs(1);

@@ -14,7 +14,7 @@ use std::{
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use switchboard_api::v1::ShardMapResponse;
-use switchboard_engine::directory::backend::DirectoryBackend;
+use switchboard_engine::internal::directory_backend::DirectoryBackend;
 use switchboard_transport::{Backoff, RequestIdPool};
 use tokio::{
     runtime::Handle,
@@ -29,12 +29,14 @@ pub(crate) use self::{
     shard_map::lists_address,
 };
 use crate::{
-    Alarms, ClientOptions, Error, Lane, PerLane,
+    alarms::Alarms,
     cluster_guard::ClusterGuard,
-    error,
+    error::{self, Error},
+    lane::{Lane, PerLane},
     limits::{ATTEMPT_MIN, ATTEMPTS_PER_DEADLINE},
     nodes::{NodeClient, ShardRoutes},
     observed_health::ObservedHealth,
+    options::ClientOptions,
     retries::RetryBudget,
 };
 

@@ -2,7 +2,7 @@
 
 use switchboard_transport::{Endpoint, KeepAlive};
 
-use crate::{ClientOptions, Error};
+use crate::{error::Error, options::ClientOptions};
 
 /// HTTP/2 flow control window of a stream: a full page of messages fits.
 const STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;

@@ -33,6 +33,8 @@ mod core;
 mod endpoint;
 mod error;
 mod holding;
+#[doc(hidden)]
+pub mod internal;
 mod lane;
 mod limits;
 mod nodes;
@@ -42,17 +44,14 @@ mod queue;
 mod registration;
 mod remote_directory;
 mod retries;
-#[doc(hidden)]
 #[allow(missing_docs, reason = "only for the crates of this workspace")]
-pub mod session_calls;
+mod session_calls;
 mod value_backend;
 mod watch;
 
 pub use alarms::Alarms;
 pub use batch::LocatedView;
 pub use client::{Client, LocatedUsers};
-#[doc(hidden)]
-pub use cluster_guard::AddressReport;
 pub use error::Error;
 pub use lane::{Lane, PerLane};
 pub use options::ClientOptions;
@@ -60,8 +59,8 @@ pub use registration::{Lease, LeaseState, Load, Registration};
 pub use switchboard_api::locate::{LocatedDevice, LocatedSession, LocatedUser};
 #[doc(no_inline)]
 pub use switchboard_engine::{
-    AccessPolicy, AsyncValueWatch, AsyncValues, Batch, DeviceId, Directory, DirectoryError, Expiry,
-    MessageKind, UpdateExpiry, Value, ValueChange, ValueError, ValueEvent, directory,
+    AsyncValueWatch, AsyncValues, Batch, DeviceId, Directory, DirectoryError, Expiry, MessageKind,
+    UpdateExpiry, Value, ValueChange, ValueError, ValueEvent, directory, internal::AccessPolicy,
 };
 pub use switchboard_transport::{Backoff, CertificateFileError, Credentials};
 pub use watch::{SessionWatch, ValueWatch};

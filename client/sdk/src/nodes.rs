@@ -42,10 +42,12 @@ pub(crate) use self::{
     watch_connections::WatchStream,
 };
 use crate::{
-    ClientOptions, Error, Lane,
     cluster_guard::ClusterGuard,
     endpoint::build_endpoint,
+    error::Error,
+    lane::Lane,
     observed_health::ObservedHealth,
+    options::ClientOptions,
     queue::{DriverOptions, EnqueueCall, ItemQueue, LocateCall, StreamQueue, StreamedCall as _},
 };
 

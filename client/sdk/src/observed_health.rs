@@ -9,7 +9,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use switchboard_engine::planted::PlantedBug;
+use switchboard_engine::internal::planted::PlantedBug;
 use tokio::{sync::Notify, time::Instant};
 use tonic::{Code, Status};
 

@@ -28,7 +28,7 @@ use tokio::time::timeout;
 
 use self::batches::{BatchList, OutgoingBatch};
 use crate::{
-    Error, error,
+    error::{self, Error},
     limits::{QUEUE_ITEMS_MAX, UNARY_BATCHES_IN_FLIGHT_MAX},
 };
 

@@ -44,8 +44,9 @@ use tracing::info;
 
 use self::task::RegistrationTask;
 use crate::{
-    Client, Error,
+    client::Client,
     core::{ClientCore, lists_address},
+    error::Error,
     nodes::NodeClient,
     retries::RetryPolicy,
 };
@@ -245,11 +246,7 @@ async fn find_seed_fault(
     match timeout(core.options.connect_timeout, core.guard.ask_for_map(address)).await {
         Ok(Ok(answer)) => {
             core.guard.record_map(address, &answer);
-            // A removed node of release 0.7.0 sends no id, and still lists itself as a member.
-            let is_old_and_removed =
-                answer.cluster_id.is_empty() && lists_address(&answer, address);
-            let is_removed = answer.is_removed || is_old_and_removed;
-            (is_removed && !core.guard.is_foreign(address))
+            (answer.is_removed && !core.guard.is_foreign(address))
                 .then(|| format!("{address}, a node that was removed from the cluster"))
         }
         Ok(Err(_)) | Err(_) => {

@@ -20,19 +20,22 @@ use std::{
 };
 
 use bytes::Bytes;
+use switchboard_api::reasons;
 use switchboard_api::v1::{
-    self, DeviceRef, FetchRequest, ItemStatus, LocateRequest, Read, StatRequest, ack_request,
-    change_access_request, enqueue_request,
+    self, DeviceRef, FetchRequest, ItemStatus, LocateRequest, PurgeRequest, Read, StatRequest,
+    ack_request, change_access_request, enqueue_request,
     methods::{MailboxService, SessionService},
     stat_request, unregister_request,
 };
 use switchboard_engine::{
-    AccessPolicy, Ack, DeviceId, Directory, DirectoryError, Enqueue, Page,
-    directory::{
-        DeviceSession, DeviceStatus, SenderRule,
-        backend::{
+    DeviceId, Directory, DirectoryError,
+    directory::{DeviceSession, DeviceStatus, SenderRule},
+    internal::{
+        AccessPolicy, Ack, Enqueue, Page,
+        directory_backend::{
             ConnectionTable, DirectoryBackend, DirectoryFuture, EnqueueResult, FetchedPage,
-            FetchedPages, GatewayBackend, LocalGateways, PageRequest, PresenceBackend,
+            FetchedPages, GatewayBackend, LocalGateways, PURGE_REASON, PageRequest,
+            PresenceBackend,
         },
     },
 };
@@ -46,7 +49,11 @@ use self::{
     gateway::RemoteGateway,
     presence::RemotePresence,
 };
-use crate::{Client, Error, error::check_answered, retries::RetryPolicy::WhenSlow};
+use crate::{
+    client::Client,
+    error::{Error, check_answered},
+    retries::RetryPolicy::{IfNotExecuted, WhenSlow},
+};
 
 impl Client {
     /// The session directory and the offline queue, with the calls that an embedded and a replicated
@@ -244,6 +251,10 @@ impl DirectoryBackend for RemoteDirectory {
         Box::pin(async move { self.store.repeat(|| list_devices(&self.store.client, &user)).await })
     }
 
+    fn purge(&self, device: DeviceId) -> DirectoryFuture<'_, u64> {
+        Box::pin(purge_mailbox(&self.store, device))
+    }
+
     fn unregister(&self, device: DeviceId) -> DirectoryFuture<'_, ()> {
         Box::pin(unregister_device(&self.store, device))
     }
@@ -319,6 +330,29 @@ async fn find_device_numbers(client: &Client, user: &Bytes) -> Result<Vec<u32>, 
     let located = take_only_result(response.await?.results)?;
     check_answered(located.status())?;
     Ok(located.devices)
+}
+
+async fn purge_mailbox(store: &StoreConnector, device: DeviceId) -> Result<u64, DirectoryError> {
+    let request = PurgeRequest {
+        device: Some(encode_device(device)),
+        reason: PURGE_REASON.to_owned(),
+        request_id: new_request_id(),
+    };
+    let attempt = || {
+        let core = store.client.core();
+        core.call_shard_leader(MailboxService::Purge, IfNotExecuted, request.clone(), user_of_purge)
+    };
+    match store.repeat(attempt).await {
+        // Another call would succeed, but only the caller knows if the new messages may go too.
+        Err(DirectoryError::Rejected { reason, message }) if reason == reasons::OVERTAKEN => {
+            Err(DirectoryError::Unavailable { message })
+        }
+        result => Ok(result?.messages),
+    }
+}
+
+fn user_of_purge(request: &PurgeRequest) -> &[u8] {
+    request.device.as_ref().map_or(&[], |device| &device.user)
 }
 
 async fn unregister_device(store: &StoreConnector, device: DeviceId) -> Result<(), DirectoryError> {

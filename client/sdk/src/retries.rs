@@ -19,7 +19,11 @@ pub(crate) use self::{
     budget::RetryBudget,
     planner::{FailedAttempt, FailureKind, RetryPolicy},
 };
-use crate::{ClientOptions, Error, error, limits::RESEND_PAUSE_MAX};
+use crate::{
+    error::{self, Error},
+    limits::RESEND_PAUSE_MAX,
+    options::ClientOptions,
+};
 
 pub(crate) type ShardMapChanges = watch::Receiver<Option<ShardMapResponse>>;
 

@@ -1,6 +1,5 @@
 //! The calls that a gateway makes for its connections: claims, releases, acknowledgements and fetches.
 
-mod claim_search;
 mod pending_claim;
 
 use std::{sync::Arc, time::Duration};
@@ -10,15 +9,15 @@ use switchboard_api::v1::{
     DeviceRef, FetchRequest, FetchResponse, ItemStatus, ack_request, ack_response,
     cancel_claim_request, claim_request, release_request,
 };
-use switchboard_engine::planted::PlantedBug;
+use switchboard_engine::internal::planted::PlantedBug;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 pub use self::pending_claim::PendingClaim;
 use crate::{
-    Client, Error,
     batch::user_of,
-    error::{self, check_answered},
+    client::Client,
+    error::{self, Error, check_answered},
     limits::QUEUE_ITEMS_MAX,
     queue::{BatchTicket, CallSize, ItemResults},
     retries::Retries,
@@ -41,20 +40,12 @@ pub struct SessionClaim {
     pub item: claim_request::Item,
 }
 
-impl SessionClaim {
-    #[must_use]
-    pub fn without_push_token(&self) -> Self {
-        let item = claim_request::Item { push_token: String::new(), ..self.item.clone() };
-        Self { item, ..*self }
-    }
-}
-
 /// What all attempts of one claim have in common.
-pub(crate) struct ClaimId {
-    pub(crate) device: DeviceRef,
-    pub(crate) gateway_id: u32,
-    pub(crate) incarnation: u64,
-    pub(crate) connection_id: u64,
+struct ClaimId {
+    device: DeviceRef,
+    gateway_id: u32,
+    incarnation: u64,
+    connection_id: u64,
 }
 
 /// The calls of one [lane](crate::Lane).
@@ -131,7 +122,7 @@ impl SessionCalls {
     /// Takes back a claim, and retries for as long as an outage lasts.
     ///
     /// # Errors
-    /// If the store's format has no cancellations, or if the calls have been stopped.
+    /// If the store refuses the call, or if the calls have been stopped.
     async fn cancel_claim(&self, claim: &ClaimId) -> Result<ItemStatus, Error> {
         let device = Some(claim.device.clone());
         let item = cancel_claim_request::Item { device, connection_id: claim.connection_id };

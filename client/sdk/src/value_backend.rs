@@ -10,16 +10,17 @@ use switchboard_api::v1::{
     value_write::Expiry,
 };
 use switchboard_engine::{
-    AsyncValueWatch, BackendFuture, Command, Value, ValueBackend, ValueError, ValueEvent, ValueKey,
-    ValueReply, limits::VALUE_PAGE_MAX,
+    AsyncValueWatch, Value, ValueError, ValueEvent,
+    internal::{
+        BackendFuture, Command, ValueBackend, ValueKey, ValueReply, limits::VALUE_PAGE_MAX,
+    },
 };
 use switchboard_wire as wire;
 use tokio_util::sync::DropGuard;
 
 use crate::{
-    Error,
     core::{CallTarget, ClientCore, OutgoingCall},
-    error,
+    error::{self, Error},
     retries::RetryPolicy::WhenSlow,
 };
 

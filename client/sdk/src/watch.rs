@@ -1,13 +1,13 @@
 //! Watches that reconnect by themselves: of sessions, of gateway and chat processes, and of values.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc};
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 use switchboard_api::v1::{
     GatewayInfo, ValueRef, WatchGatewaysRequest, WatchRequest, WatchResponse, WatchValuesRequest,
     WatchValuesResponse, methods::ValueService, register_request::Kind,
-    session_service_client::SessionServiceClient, watch_response::Change,
+    session_service_client::SessionServiceClient,
 };
 use switchboard_transport::open_stream;
 use tokio::{
@@ -19,9 +19,8 @@ use tonic::Status;
 use tracing::debug;
 
 use crate::{
-    Error,
     core::ClientCore,
-    error,
+    error::{self, Error},
     nodes::{NodeClient, WatchStream},
 };
 
@@ -67,21 +66,14 @@ async fn keep_watching_sessions(
     // A resume version is valid at one node only, so the watch stays with its node until that
     // ends a stream with an error.
     let mut failures = 0;
-    let mut last_address = None;
-    let mut has_gap = false;
     loop {
         let routes = core.routes();
         let node = match request.users.first() {
             Some(user) => routes.for_user(user, failures).clone(),
             None => routes.any(failures).clone(),
         };
-        // A node of release 0.5.0 could take the version of another node for one of its own.
-        let address = node.health.address().to_owned();
-        if last_address.replace(address.clone()).is_some_and(|last| last != address) {
-            has_gap |= std::mem::take(&mut request.resume_version) != 0;
-        }
         let version_before = request.resume_version;
-        match watch_sessions_at(&core, &node, &mut request, &mut has_gap, &sender).await {
+        match watch_sessions_at(&core, &node, &mut request, &sender).await {
             Ok(()) => {}
             Err(status) => {
                 let error = error::from_status(&status);
@@ -105,31 +97,19 @@ async fn watch_sessions_at(
     core: &ClientCore,
     node: &NodeClient,
     request: &mut WatchRequest,
-    has_gap: &mut bool,
     sender: &mpsc::Sender<Result<WatchResponse, Error>>,
 ) -> Result<(), Status> {
-    let mut stream = open_session_watch(node, request.clone(), core.options.stall_timeout).await?;
+    let slot = node.watches.take_slot();
+    let mut service = SessionServiceClient::new(slot.channel());
+    let opened = open_stream(core.options.stall_timeout, service.watch(request.clone())).await?;
+    let mut stream = slot.hold_for(opened);
     while let Some(event) = stream.try_next().await? {
         request.resume_version = event.version;
-        let change = Change::Compacted.into();
-        let gap = WatchResponse { version: event.version, change, session: None };
-        for event in [event].into_iter().chain(std::mem::take(has_gap).then_some(gap)) {
-            if sender.send(Ok(event)).await.is_err() {
-                return Ok(());
-            }
+        if sender.send(Ok(event)).await.is_err() {
+            return Ok(());
         }
     }
     Ok(())
-}
-
-pub(crate) async fn open_session_watch(
-    node: &NodeClient,
-    request: WatchRequest,
-    wait_max: Duration,
-) -> Result<WatchStream<WatchResponse>, Status> {
-    let slot = node.watches.take_slot();
-    let mut service = SessionServiceClient::new(slot.channel());
-    Ok(slot.hold_for(open_stream(wait_max, service.watch(request)).await?))
 }
 
 type GatewayList = Arc<Vec<GatewayInfo>>;

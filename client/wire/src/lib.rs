@@ -10,7 +10,7 @@ mod values;
 mod writes;
 
 use switchboard_api::limits as contract;
-use switchboard_engine::limits as engine_limits;
+use switchboard_engine::internal::limits as engine_limits;
 
 pub use self::{
     sessions::{

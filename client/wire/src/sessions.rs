@@ -2,7 +2,10 @@
 
 use bytes::Bytes;
 use switchboard_api::v1::{self, DeviceRef, SessionInfo, message};
-use switchboard_engine::{AccessPolicy, DeviceId, MessageKind, Session, StoredMessage};
+use switchboard_engine::{
+    DeviceId, MessageKind, Session,
+    internal::{AccessPolicy, StoredMessage},
+};
 
 /// A missing device or an invalid number becomes device 0, which the engine refuses.
 #[must_use]

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use switchboard_api::v1::{self, watch_values_response::Change};
-use switchboard_engine::{Value, ValueChange, ValueKey, ValueKind, ValueLimitError};
+use switchboard_engine::{Value, ValueChange, ValueKind, ValueLimitError, internal::ValueKey};
 
 pub fn encode_key(key: &ValueKey) -> v1::ValueRef {
     let (user, namespace, key) = key.parts();

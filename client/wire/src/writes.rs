@@ -7,8 +7,11 @@ use switchboard_api::v1::{
     write_values_response,
 };
 use switchboard_engine::{
-    Expiry, FieldAction, Fields, ValueBatch, ValueCondition, ValueOperation, ValueOutcome,
-    ValueReply, WriteValue,
+    Expiry, Fields,
+    internal::{
+        FieldAction, ValueBatch, ValueCondition, ValueOperation, ValueOutcome, ValueReply,
+        WriteValue,
+    },
 };
 
 use crate::values::{decode_key, decode_kind, encode_kind};

@@ -1,12 +1,11 @@
-//! Commands that protect users from each other. All of them need
-//! [`FORMAT_ACCESS`](crate::FORMAT_ACCESS).
+//! Commands that protect users from each other.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{Enqueue, RecordRef, byte_tag, session::decode_user};
 use crate::{
     codec::{ByteReader, DecodeError, put_bytes_with_u8_len, put_count, put_varint},
-    is_valid_user,
+    command::is_valid_user,
     limits::{ACCESS_COMMAND_USERS_MAX, BUDGETS, REPORT_BYTES_MAX},
     redacted::Redacted,
 };
@@ -36,7 +35,7 @@ pub enum AccessMark {
     Allowed,
     /// Messages are refused under every policy.
     Forbidden,
-    /// Messages wake no device. Needs [`FORMAT_MUTES`](crate::FORMAT_MUTES).
+    /// Messages wake no device.
     Muted,
 }
 
@@ -103,7 +102,7 @@ pub struct BudgetCharge {
 pub struct EnqueueFromUser {
     /// Applies if the recipient has no policy.
     pub default_policy: AccessPolicy,
-    /// If set, it is checked as in [`EnqueueForDevices`](crate::EnqueueForDevices).
+    /// If set, it is checked as in [`EnqueueForDevices`](crate::command::EnqueueForDevices).
     pub device_list_version: Option<u64>,
     /// The message.
     pub enqueue: Enqueue,

@@ -4,17 +4,18 @@
 //! The limits are checked before a command is added to an entry, because every replica must be able
 //! to decode the log.
 
-use super::{Claim, Command, Enqueue, PublishKeys, RegisterGateway, ReplicaMove, SplitCommand};
+use super::{
+    Claim, Command, Enqueue, PublishKeys, RegisterGateway, ReplicaMove, ResumeTab, SplitCommand,
+};
 use crate::{
-    FORMAT_NEWEST,
     codec::varint_len,
-    device::{DeviceId, PRIMARY_DEVICE, is_valid_user},
+    command::{CommandStatus, DeviceId, PRIMARY_DEVICE, is_valid_user},
+    format::FORMAT_NEWEST,
     limits::{
         ACK_SEQS_MAX, ADDRESS_BYTES_MAX, BODY_BYTES_MAX, DEVICE_LIST_BYTES_MAX, DEVICES_MAX,
         MESSAGE_ID_BYTES, NAME_BYTES_MAX, NODES_MAX, ONE_TIME_KEYS_MAX, PUSH_TOKEN_BYTES_MAX,
         REASON_BYTES_MAX, SHARDS_MAX, STALLED_BYTES_MAX, ZONE_BYTES_MAX,
     },
-    reply::CommandStatus,
 };
 
 impl Command {
@@ -22,15 +23,10 @@ impl Command {
     pub fn check(&self) -> Result<(), CommandStatus> {
         match self {
             Self::Claim(c) => check_claim(c),
-            Self::ClaimShared(c) | Self::ClaimSharedWithUserToken(c)
-                if c.claim.device.device == PRIMARY_DEVICE =>
-            {
-                Err(CommandStatus::Invalid)
-            }
-            Self::ClaimWithToken(c)
-            | Self::ClaimWithUserToken(c)
-            | Self::ClaimShared(c)
-            | Self::ClaimSharedWithUserToken(c) => check_claim(&c.claim),
+            Self::ClaimWithToken(c) | Self::ClaimWithUserToken(c) => check_claim(&c.claim),
+            Self::ClaimShared(login)
+            | Self::ClaimSharedWithUserToken(login)
+            | Self::ResumeTab(ResumeTab { login, .. }) => check_tab_claim(&login.claim),
             Self::ForgetPushToken(c) => {
                 check_device(&c.device)?;
                 check_at_most(c.push_token.len(), PUSH_TOKEN_BYTES_MAX)
@@ -124,6 +120,7 @@ impl Command {
             | Self::ClaimWithUserToken(c)
             | Self::ClaimShared(c)
             | Self::ClaimSharedWithUserToken(c) => 8 + claim_len(&c.claim),
+            Self::ResumeTab(c) => 1 + 8 + claim_len(&c.login.claim),
             Self::ForgetPushToken(c) => device_len(&c.device) + 2 + c.push_token.len(),
             Self::Marked(c) => c.encoded_len(),
             Self::CancelClaim(c) => device_len(&c.device) + 4 + 8 + 8,
@@ -195,6 +192,10 @@ fn check_user(user: &[u8]) -> Result<(), CommandStatus> {
 fn check_claim(c: &Claim) -> Result<(), CommandStatus> {
     check_device(&c.device)?;
     check_at_most(c.push_token.len(), PUSH_TOKEN_BYTES_MAX)
+}
+
+fn check_tab_claim(c: &Claim) -> Result<(), CommandStatus> {
+    if c.device.device == PRIMARY_DEVICE { Err(CommandStatus::Invalid) } else { check_claim(c) }
 }
 
 fn check_at_most(count: usize, max: usize) -> Result<(), CommandStatus> {

@@ -1,5 +1,4 @@
-//! Commands for the public keys of devices. The engine stores the keys as opaque bytes. All these
-//! commands need [`FORMAT_DEVICE_KEYS`](crate::FORMAT_DEVICE_KEYS).
+//! Commands for the public keys of devices. The engine stores the keys as opaque bytes.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -10,7 +9,7 @@ use super::{
 };
 use crate::{
     codec::{ByteReader, DecodeError, put_bytes_with_u8_len, put_bytes_with_u16_len, put_varint},
-    device::DeviceId,
+    command::DeviceId,
     limits::{DEVICE_LIST_BYTES_MAX, DEVICES_MAX, MESSAGE_ID_BYTES},
     redacted::redacted_debug,
 };
@@ -55,7 +54,6 @@ pub struct SetDeviceList {
 redacted_debug!(SetDeviceList { user, previous_version, version } redacted { list });
 
 /// Tells the shard which devices a user's signed list contains, because it cannot read the list.
-/// Needs [`FORMAT_LISTED_DEVICES`](crate::FORMAT_LISTED_DEVICES).
 ///
 /// Until the list changes, only these devices get an [`EnqueueForDevices`], and the primary device
 /// exists only if it is listed or has logged in.

@@ -15,9 +15,9 @@ use thiserror::Error;
 use super::{Command, RecordRef};
 use crate::{
     codec::{ByteReader, DecodeError},
+    command::CommandStatus,
     limits::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX, ENTRY_HEAD_BYTES, STEP_ENTRY_BYTES_MAX},
     redacted::redacted_debug,
-    reply::CommandStatus,
 };
 
 const VERSION: u8 = 1;
@@ -41,7 +41,7 @@ pub enum PushError {
 /// Collects commands into an entry.
 ///
 /// ```
-/// use switchboard_engine::{Command, EntryBuilder, EntryReader};
+/// use switchboard_engine::internal::{Command, EntryBuilder, EntryReader};
 /// let mut builder = EntryBuilder::new(1_700_000_000_000);
 /// builder.push(&Command::Tick)?;
 /// let mut reader = EntryReader::new(builder.finish())?;
@@ -104,7 +104,7 @@ impl EntryBuilder {
         self.bytes.len()
     }
 
-    /// Returns the payload for [`EntryPayload::Commands`](crate::EntryPayload::Commands).
+    /// Returns the payload for [`EntryPayload::Commands`](crate::log::EntryPayload::Commands).
     pub fn finish(mut self) -> Bytes {
         self.encoded();
         self.bytes.freeze()

@@ -25,7 +25,7 @@ use crate::{
         ByteReader, DecodeError, put_bytes_with_u8_len, put_bytes_with_u16_len, put_varint,
         varint_len,
     },
-    device::DeviceId,
+    command::DeviceId,
     limits::{ACK_SEQS_MAX, MESSAGE_ID_BYTES, REASON_BYTES_MAX, RECORD_BYTES_MAX},
     redacted::redacted_debug,
 };
@@ -167,7 +167,7 @@ impl Enqueue {
     /// True for content that is sent to the primary device alone. Only that device's mailbox also
     /// holds messages for devices that do not exist yet, so only there the two must be told apart.
     pub(crate) fn is_for_primary_alone(&self) -> bool {
-        self.to_device == crate::PRIMARY_DEVICE && self.kind == MessageKind::Content
+        self.to_device == crate::command::PRIMARY_DEVICE && self.kind == MessageKind::Content
     }
 
     pub(super) fn encode(&self, out: &mut BytesMut) {

@@ -1,5 +1,4 @@
-//! Commands that take effect once, however often and however late they reach the log. They need
-//! [`FORMAT_CALL_MARKS`](crate::FORMAT_CALL_MARKS).
+//! Commands that take effect once, however often and however late they reach the log.
 
 use bytes::{BufMut, BytesMut};
 use smallvec::SmallVec;
@@ -10,8 +9,8 @@ use super::{
     session::{Claim, decode_device, encode_device},
 };
 use crate::{
-    CommandStatus, DeviceId, PRIMARY_DEVICE,
     codec::{ByteReader, DecodeError},
+    command::{CommandStatus, DeviceId, PRIMARY_DEVICE},
 };
 
 /// The tag of [`Command::Marked`].
@@ -81,7 +80,7 @@ impl MarkId {
 }
 
 /// A command that runs only if its id has no mark yet, and then leaves one. Otherwise the reply is
-/// [`Reply::Repeat`](crate::Reply::Repeat).
+/// [`Reply::Repeat`](crate::command::Reply::Repeat).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MarkedCommand {
@@ -105,6 +104,7 @@ impl MarkedCommand {
             | Command::ClaimWithUserToken(_)
             | Command::ClaimShared(_)
             | Command::ClaimSharedWithUserToken(_)
+            | Command::ResumeTab(_)
             | Command::Release(_)
             | Command::Unregister(_)
             | Command::ForgetPushToken(_)
@@ -196,6 +196,7 @@ impl Command {
             | Self::ClaimWithUserToken(login)
             | Self::ClaimShared(login)
             | Self::ClaimSharedWithUserToken(login) => Some(&login.claim),
+            Self::ResumeTab(resume) => Some(&resume.login.claim),
             _ => None,
         }
     }

@@ -1,12 +1,11 @@
-//! Commands that revoke login tokens, and the claim that is refused if its token was revoked. All
-//! these commands need [`FORMAT_REVOCATIONS`](crate::FORMAT_REVOCATIONS).
+//! Commands that revoke login tokens, and the claim that is refused if its token was revoked.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::session::{Claim, decode_device, decode_user, encode_device};
 use crate::{
     codec::{ByteReader, DecodeError, put_bytes_with_u8_len},
-    device::DeviceId,
+    command::DeviceId,
 };
 
 /// A [`Claim`] with the time at which the device's login token was issued. The claim is refused
@@ -19,8 +18,17 @@ pub struct ClaimWithToken {
     pub token_issued_at_ms: u64,
 }
 
+/// Takes over the tab with the claim's device number, and replaces a session that it still has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ResumeTab {
+    /// A token's time of 0 is not checked.
+    pub login: ClaimWithToken,
+    /// True if the token names no device.
+    pub has_user_token: bool,
+}
+
 /// Revokes the login tokens that were issued up to the log time of this command. Sessions remain
-/// until they are released: see [`Shard::revoked_sessions`](crate::Shard::revoked_sessions).
+/// until they are released: see [`Shard::revoked_sessions`](crate::shard::Shard::revoked_sessions).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Revoke {
     /// The device. [`ALL_DEVICES`](crate::ALL_DEVICES) stands for all devices of the user,
@@ -44,6 +52,18 @@ impl ClaimWithToken {
 
     pub(super) fn decode(reader: &mut ByteReader) -> Result<Self, DecodeError> {
         Ok(Self { token_issued_at_ms: reader.u64()?, claim: Claim::decode(reader)? })
+    }
+}
+
+impl ResumeTab {
+    pub(super) fn encode(&self, out: &mut BytesMut) {
+        out.put_u8(self.has_user_token.into());
+        self.login.encode(out);
+    }
+
+    pub(super) fn decode(reader: &mut ByteReader) -> Result<Self, DecodeError> {
+        let has_user_token = reader.bool("user token flag")?;
+        Ok(Self { has_user_token, login: ClaimWithToken::decode(reader)? })
     }
 }
 

@@ -4,7 +4,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::{
     codec::{ByteReader, DecodeError, put_bytes_with_u8_len, put_bytes_with_u16_len, put_varint},
-    device::DeviceId,
+    command::DeviceId,
     limits::{PUSH_TOKEN_BYTES_MAX, USER_BYTES_MAX},
     redacted::redacted_debug,
 };
@@ -35,8 +35,7 @@ redacted_debug!(Claim { device, gateway_id, incarnation, connection_id } redacte
 /// token, so that replicas that run different software versions have the same state.
 pub const NO_PUSH_TOKEN: &[u8] = &[0];
 
-/// Removes a device's push token because the push service no longer accepts it. See
-/// [`FORMAT_PUSH_TOKENS`](crate::FORMAT_PUSH_TOKENS).
+/// Removes a device's push token because the push service no longer accepts it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ForgetPushToken {
     /// The device that registered the token.

@@ -3,8 +3,8 @@
 use bytes::{BufMut, BytesMut};
 
 use crate::{
-    FORMAT_NEWEST,
     codec::{ByteReader, DecodeError},
+    format::FORMAT_NEWEST,
     limits,
     redacted::redacted_debug,
 };
@@ -133,7 +133,7 @@ impl Init {
     }
 }
 
-/// Like [`RaiseFormat`](crate::RaiseFormat), but a release that lacks the format cannot decode it.
+/// Like [`RaiseFormat`](crate::command::RaiseFormat), but a release that lacks the format cannot decode it.
 ///
 /// A node learns from its cluster that it is too old. An embedded store has only its log for that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

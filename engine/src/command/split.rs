@@ -3,11 +3,12 @@
 use bytes::{BufMut, BytesMut};
 
 use crate::{
-    GroupId, ShardRange,
     codec::{ByteReader, DecodeError},
+    log::GroupId,
+    state::ShardRange,
 };
 
-/// A step of a [`ShardSplit`](crate::ShardSplit), in the meta group. An outdated one is `Fenced`.
+/// A step of a [`ShardSplit`](crate::state::ShardSplit), in the meta group. An outdated one is `Fenced`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SplitCommand {
@@ -23,7 +24,7 @@ pub enum SplitCommand {
     NoteDefaultCount,
 }
 
-/// A step of a [`HandOver`](crate::HandOver), in a shard. The number is the hand-over's id. An outdated
+/// A step of a [`HandOver`](crate::state::HandOver), in a shard. The number is the hand-over's id. An outdated
 /// step is `Fenced`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

@@ -1,4 +1,4 @@
-//! The command that commits what a leader has executed. It needs [`FORMAT_STEPS`](crate::FORMAT_STEPS).
+//! The command that commits what a leader has executed.
 
 use std::sync::Arc;
 
@@ -10,9 +10,9 @@ use super::{
 };
 use crate::{
     codec::{ByteReader, DecodeError, put_count},
+    command::CommandStatus,
     limits::{ENTRY_HEAD_BYTES, STEP_ENTRY_BYTES_MAX},
     redacted::redacted_debug,
-    reply::CommandStatus,
     value::ValueKey,
 };
 

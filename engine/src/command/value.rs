@@ -1,4 +1,4 @@
-//! The command that changes values. It needs [`FORMAT_VALUES`](crate::FORMAT_VALUES).
+//! The command that changes values.
 
 use std::{fmt, ops::Range};
 
@@ -7,8 +7,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::{RecordRef, byte_tag};
 use crate::{
     codec::{ByteReader, DecodeError, put_count, put_varint, varint_len},
+    command::CommandStatus,
     limits::{SMALL_VALUE_BYTES_MAX, VALUE_BYTES_MAX, VALUE_MEMORY_BYTES_MAX},
-    reply::CommandStatus,
     value::{Expiry, Fields, SortedSet, ValueChange, ValueKey, ValueKind},
 };
 
@@ -36,9 +36,8 @@ pub struct WriteValue {
     pub request: Option<([u8; 16], u64)>,
     /// The shard's values do not grow beyond this memory.
     pub memory_bytes_max: u64,
-    /// True if the limit counts the memory that values take. It needs
-    /// [`FORMAT_COMPACT_VALUES`](crate::FORMAT_COMPACT_VALUES). Otherwise the limit counts as release
-    /// 0.3.0 did: 200 bytes and twice the key more for each value.
+    /// True if the limit counts the memory that values take. In entries before format 6, it counts
+    /// 200 bytes and twice the key more for each value.
     pub counts_compactly: bool,
 }
 
@@ -56,20 +55,16 @@ pub enum ValueOperation {
     Increment(i64),
     /// Removes a user's values whose keys have the prefix. It takes no condition.
     DeleteAll,
-    /// Changes a hash, a set or a sorted set by at least one field. It needs
-    /// [`FORMAT_FIELDS`](crate::FORMAT_FIELDS), and for a sorted set
-    /// [`FORMAT_SORTED_SETS`](crate::FORMAT_SORTED_SETS).
+    /// Changes a hash, a set or a sorted set by at least one field.
     Fields(ValueKind, FieldAction, Fields),
     /// Removes all values without a user from the key's namespace, in one step. It takes no condition,
     /// and needs the same format. The number of the reply says how many shards there are.
     Flush,
     /// Like `Delete`, for a value that now has another name. It needs the same format.
     DeleteRenamed,
-    /// Like `Delete`, for a value that a step has found expired. It needs
-    /// [`FORMAT_STEPS`](crate::FORMAT_STEPS).
+    /// Like `Delete`, for a value that a step has found expired.
     DeleteExpired,
-    /// Removes the members with these ranks from a sorted set. It needs
-    /// [`FORMAT_SORTED_SETS`](crate::FORMAT_SORTED_SETS).
+    /// Removes the members with these ranks from a sorted set.
     RemoveRanks(Range<u32>),
 }
 
@@ -129,7 +124,7 @@ pub enum ValueCondition {
     ExpiresLater,
     /// It has an expiry after the new one, or none.
     LivesLonger,
-    /// Its expiry is the new one. It needs [`FORMAT_FIELDS`](crate::FORMAT_FIELDS).
+    /// Its expiry is the new one.
     ExpiresThen,
 }
 

@@ -1,12 +1,12 @@
-//! The command that changes several values at once. It needs [`FORMAT_BATCHES`](crate::FORMAT_BATCHES).
+//! The command that changes several values at once.
 
 use bytes::{BufMut, BytesMut};
 
 use super::{RecordRef, WriteValue, value::ValueOperation};
 use crate::{
     codec::{ByteReader, DecodeError, put_count, put_varint, varint_len},
+    command::CommandStatus,
     limits::{BATCH_WRITES_MAX, ENTRY_HEAD_BYTES, LONG_ENTRY_BYTES_MAX},
-    reply::CommandStatus,
 };
 
 pub(super) const COUNT_BYTES: usize = 4;

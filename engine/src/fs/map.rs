@@ -18,8 +18,8 @@ use bytes::Bytes;
 use memmap2::{Mmap, MmapMut};
 
 use super::FileHandle;
+use crate::fs::read_pool::{copy_to_buffer, take_buffer};
 use crate::os::{are_pages_cached, read_pages};
-use crate::read_pool::{copy_to_buffer, take_buffer};
 
 /// Maps `file` read-only for as long as any part of the returned bytes is alive.
 ///
@@ -89,7 +89,7 @@ impl FileMap {
     pub(crate) fn prefetch(&self, start: usize, len: usize) {
         if let Self::Mapped { bytes, .. } = self {
             let range = start..start.saturating_add(len);
-            crate::prefetch::prefetch_slice(bytes.get(range).unwrap_or_default());
+            crate::os::prefetch::prefetch_slice(bytes.get(range).unwrap_or_default());
         }
     }
 

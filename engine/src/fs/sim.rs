@@ -43,7 +43,7 @@ pub const SECTOR_BYTES: usize = 512;
 ///
 /// ```
 /// use std::path::Path;
-/// use switchboard_engine::fs::{Files, OpenMode, sim::SimFiles};
+/// use switchboard_engine::internal::fs::{Files, OpenMode, sim::SimFiles};
 ///
 /// let disk = SimFiles::new(7);
 /// disk.create_dir_all(Path::new("/data"))?;

@@ -11,7 +11,7 @@ use super::limits::{frame_bytes_max, groups_max, payload_bytes_max};
 use super::record::{GroupChange, PreparedRecord, Record};
 use super::segment_pool::NextSegmentStatus;
 use super::shared::LogShared;
-use crate::GroupId;
+use crate::log::GroupId;
 
 /// Decides whether the log has room for an append. The last two arguments are the bytes of its records,
 /// and whether there are entries among them.

@@ -9,7 +9,7 @@ use super::frame::{FRAME_HEADER_BYTES, frame_bytes};
 use super::limits::RECORD_HEADER_BYTES;
 use super::record::GroupChange;
 use super::segment_pool::NextSegmentStatus;
-use crate::GroupId;
+use crate::log::GroupId;
 
 /// Called once with the result of an append, when its records are durable or the append has failed.
 /// The callback may run on the writer's thread, so it must not block.

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
     use crate::fs::sim::SimFiles;
     use crate::log::LogOptions;
-    use crate::{EntryPayload, LogId};
+    use crate::log::{EntryPayload, LogId};
 
     /// Appends an entry as if the last sync had taken `write_us`. Returns the write, and the thread
     /// that completes the append.

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::group_state::GroupState;
 use super::record::{GroupChange, PayloadKind};
-use crate::{GroupId, LogId};
+use crate::log::{GroupId, LogId};
 
 /// A record that contradicts the records before it, although its CRC is correct.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

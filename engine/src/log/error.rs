@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use thiserror::Error;
 
-use crate::{GroupId, LogId};
+use crate::log::{GroupId, LogId};
 
 /// An operation on a file or directory that failed.
 #[derive(Clone, Debug, Error)]

@@ -19,7 +19,7 @@ use super::record::{PreparedRecord, RawRecord, Record};
 use super::segment_header::{self, SegmentHeader};
 use crate::fs::sim::SimFiles;
 use crate::fs::{FileHandle, Files, OpenMode};
-use crate::{EntryPayload, GroupId, LogId};
+use crate::log::{EntryPayload, GroupId, LogId};
 
 const DISK_ID: [u8; 16] = *b"0123456789abcdef";
 

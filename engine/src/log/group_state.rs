@@ -10,7 +10,7 @@
 use bytes::Bytes;
 
 use super::record::GroupChange;
-use crate::LogId;
+use crate::log::LogId;
 
 /// Initial value of `GroupState::life`.
 pub(super) const FIRST_LIFE: u32 = 1;

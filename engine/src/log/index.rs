@@ -27,7 +27,7 @@ use super::group_state::{FIRST_LIFE, GroupState};
 use super::limits::RECENT_ENTRIES_MAX;
 use super::record::GroupChange;
 use super::segment::{EntryLocation, Segment};
-use crate::{EntryPayload, GroupId, LogId};
+use crate::log::{EntryPayload, GroupId, LogId};
 
 /// An entry and where its payload can be read.
 pub(super) struct EntryRef {

@@ -6,8 +6,8 @@
 //!
 //! ```
 //! use std::sync::Arc;
-//! use switchboard_engine::fs::RealFiles;
-//! use switchboard_engine::log::{Log, LogOptions, inspect};
+//! use switchboard_engine::internal::fs::RealFiles;
+//! use switchboard_engine::{LogOptions, internal::log::{Log, inspect}};
 //!
 //! # let dir = tempfile::tempdir()?;
 //! # let options = LogOptions { segment_bytes: 64 * 1024, ..LogOptions::default() };
@@ -39,8 +39,8 @@ use super::{
     segment_header::{self, SegmentHeader},
 };
 use crate::{
-    GroupId, LogId,
     fs::{Files, OpenMode},
+    log::{GroupId, LogId},
 };
 
 /// The content of a log directory.

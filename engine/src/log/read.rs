@@ -10,7 +10,10 @@ use super::error::ReadError;
 use super::index::{EntryRef, PayloadSource};
 use super::record::split_payload;
 use super::shared::LogShared;
-use crate::{EntryPayload, GroupId, LogId, prefetch::prefetch_bytes};
+use crate::{
+    log::{EntryPayload, GroupId, LogId},
+    os::prefetch::prefetch_bytes,
+};
 
 pub(super) fn pin_entries(
     shared: &LogShared,

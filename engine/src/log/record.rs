@@ -26,7 +26,7 @@ use super::{
     error::AppendError,
     limits::{RECORD_HEADER_BYTES, VOTE_BYTES_MAX},
 };
-use crate::{EntryPayload, GroupId, LogId};
+use crate::log::{EntryPayload, GroupId, LogId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]

@@ -44,9 +44,9 @@ use super::segment::SegmentFile;
 use super::segment_pool::SegmentPool;
 use super::shared::LogShared;
 use super::writer::FrameWriter;
-use crate::GroupId;
 use crate::budget::BackgroundBudget;
 use crate::fs::Files;
+use crate::log::GroupId;
 
 pub(crate) type GroupStates = BTreeMap<GroupId, GroupState>;
 

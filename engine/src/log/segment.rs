@@ -21,7 +21,7 @@ use super::limits::RECORD_HEADER_BYTES;
 use super::record::{PayloadKind, RawRecord, RecordKind};
 use crate::fs::map::{FileMap, read_exactly};
 use crate::fs::{FileHandle, Files};
-use crate::{EntryPayload, GroupId, LogId};
+use crate::log::{EntryPayload, GroupId, LogId};
 
 /// Name of a segment file while it is filled with zeros.
 pub(super) const UNFINISHED_NAME: &str = "spare.tmp";

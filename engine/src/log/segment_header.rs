@@ -31,8 +31,8 @@ use super::record::{RawRecord, RecordError, RecordHeader, RecordKind};
 use super::segment::SegmentFile;
 use super::segment_output::SegmentOutput;
 use crate::codec::{ByteReader, DecodeError};
+use crate::log::{GroupId, LogId};
 use crate::planted;
-use crate::{GroupId, LogId};
 
 /// A decoded segment header.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -16,8 +16,8 @@ use super::options::{LogOptions, WriterMode};
 use super::segment_pool::SegmentPool;
 use super::signal::ChangeSignal;
 use crate::budget::BackgroundBudget;
+use crate::fs::read_pool::ReadPool;
 use crate::fs::{FileLock, Files, lacks_space};
-use crate::read_pool::ReadPool;
 
 pub(super) struct LogShared {
     pub(super) files: Arc<dyn Files>,

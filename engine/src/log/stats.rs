@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use super::segment_pool::NextSegmentStatus;
 use super::shared::LogShared;
-use crate::GroupId;
+use crate::log::GroupId;
 
 /// Background work hurries while less than this multiple of the disk's reserve is free.
 const FILLING_DISK_RESERVES: u64 = 2;

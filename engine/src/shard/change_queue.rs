@@ -19,9 +19,10 @@ use parking_lot::{Condvar, Mutex};
 
 use super::Shard;
 use crate::{
-    ValueChange, ValueInfo, ValueKey, ValueSubscription,
     budget::{BackgroundBudget, WatcherLag},
     limits::{WATCH_BYTES_MAX, WATCH_DATA_BYTES, WATCH_LAG_BYTES},
+    state::ValueSubscription,
+    value::{ValueChange, ValueInfo, ValueKey},
 };
 
 /// A watch of a node has this much room, even if other watches have taken all that they share.

@@ -13,15 +13,14 @@ use super::{
     snapshot_writer::{SnapshotWriter, WrittenUsers},
 };
 use crate::{
-    CheckpointMeta, LogId,
     budget::{Urgency, pause_if_due},
     limits::{BODY_FILE_SMALL_BYTES, BODY_FILES_SMALL_MAX},
-    log::Record,
+    log::{LogId, Record},
     planted,
     state::StateSnapshot,
     storage::{
         body_files::BodyFileSizes,
-        checkpoint::{write_dedup_index, write_user_count},
+        checkpoint::{CheckpointMeta, write_dedup_index, write_user_count},
         id_files::IdFile,
         state_sections::{ACCESS, MARKS, REVOCATIONS, write_header, write_meta},
     },

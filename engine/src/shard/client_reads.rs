@@ -8,11 +8,12 @@ use super::{
     fetch::{Page, PageBounds, PinnedBody, PublishedKeys},
 };
 use crate::{
-    DeviceId, Position,
-    dates::Calendar,
-    read_pool::ReadPool,
+    command::DeviceId,
+    fs::read_pool::ReadPool,
+    log::Position,
     state::{MailboxPage, MessageLocation, QueuedMessage},
     storage::body_files::measure_read_buffer,
+    time::Calendar,
     value::{FileLocation, Value, ValueInfo, ValueKey},
 };
 

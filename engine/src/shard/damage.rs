@@ -18,9 +18,11 @@ use parking_lot::Mutex;
 
 use super::{CheckpointError, FetchError, Shard};
 use crate::{
-    BodyError,
     fs::{Files, OpenMode},
-    storage::{body_files, checkpoint, id_files, scrub},
+    storage::{
+        body_files::{self, BodyError},
+        checkpoint, id_files, scrub,
+    },
 };
 
 /// What is wrong with each file in which a body was lost.

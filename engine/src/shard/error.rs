@@ -6,11 +6,14 @@ use thiserror::Error;
 
 use crate::fs::{is_file_reused, lacks_space};
 use crate::{
-    BodyError, DecodeError, GroupId, LogId, SectionError, WrongDirectory,
+    codec::DecodeError,
     limits::GENERATION_MAX,
-    log::{AppendError, ReadError},
+    log::{AppendError, GroupId, LogId, ReadError},
     state::ApplyError,
-    storage::state_sections::StateLoadError,
+    storage::{
+        body_files::BodyError, owner::WrongDirectory, sections::SectionError,
+        state_sections::StateLoadError,
+    },
 };
 
 /// Why a shard cannot be opened.

@@ -20,9 +20,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{ExportError, FetchError, Shard, fetch::PinnedBody};
 use crate::{
-    Position,
     budget::{Urgency, count_record, pause_if_due},
     limits::{FILE_WRITE_BYTES, USER_BUCKETS, USERS_SECTION_BYTES},
+    log::Position,
     state::{MessageLocation, QueuedMessage, StateSnapshot, encode_user},
     storage::{
         sections::{FileKind, SectionWriter},

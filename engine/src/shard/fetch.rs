@@ -6,14 +6,13 @@ use bytes::Bytes;
 
 use super::{FetchError, Shard};
 use crate::{
-    DeviceId, MessageKind,
-    command::RecordHead,
-    dates::Calendar,
+    command::{DeviceId, MessageKind, RecordHead},
     limits::{FETCH_BYTES_MAX, FETCH_MESSAGES_MAX},
     log::PinnedEntry,
     redacted::redacted_debug,
     state::{MailboxPage, MessageLocation, QueuedMessage, ReplicatedState},
     storage::body_files::MappedBodyFile,
+    time::Calendar,
 };
 
 /// A message in a mailbox.
@@ -59,9 +58,9 @@ pub struct Page {
 /// The keys that a device has published.
 #[derive(Clone, PartialEq, Eq)]
 pub struct PublishedKeys {
-    /// The position at which they were published, as in [`ClaimedKey`](crate::ClaimedKey).
+    /// The position at which they were published, as in [`ClaimedKey`](crate::command::ClaimedKey).
     pub published_at: u64,
-    /// The bytes of the [`PublishKeys`](crate::PublishKeys) command.
+    /// The bytes of the [`PublishKeys`](crate::command::PublishKeys) command.
     pub keys: Bytes,
 }
 

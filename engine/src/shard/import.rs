@@ -15,14 +15,19 @@ use parking_lot::MutexGuard;
 
 use super::{CheckpointError, ImportError, Shard, export};
 use crate::{
-    CheckpointMeta, GroupId, LogId, MetaState, Position, ShardRange, ShardStats, ValueStats,
     budget::Urgency,
     codec::ByteReader,
-    state::{GroupHeader, MessageLocation, ReplicatedState, StateSnapshot},
+    log::{GroupId, LogId, Position},
+    state::{
+        GroupHeader, MessageLocation, MetaState, ReplicatedState, ShardRange, ShardStats,
+        StateSnapshot,
+    },
     storage::{
+        checkpoint::CheckpointMeta,
         sections::SectionReader,
         state_sections::{HEADER, StateLoadError},
     },
+    value::ValueStats,
 };
 
 /// Describes an export.
@@ -203,7 +208,7 @@ impl Shard {
     }
 
     /// Like [`Self::import`], for an export that `predecessor` has made while it was
-    /// [being copied](crate::HandOverPhase::Copying) for this group. With a `generation`, it must instead
+    /// [being copied](crate::state::HandOverPhase::Copying) for this group. With a `generation`, it must instead
     /// be sealed for another cell. It gets that generation, because a lost copy may have given out further
     /// positions.
     ///

@@ -19,8 +19,9 @@ use parking_lot::MutexGuard;
 
 use super::{Shard, mapped_tail::MappedTail};
 use crate::{
-    ApplyError, Command, EntryBuilder, EntryPayload, LogId, Position, Reply,
-    log::{AppendError, Record},
+    command::{Command, EntryBuilder, Reply},
+    log::{AppendError, EntryPayload, LogId, Position, Record},
+    state::ApplyError,
 };
 
 /// Mapped writes share a log entry up to this length.
@@ -59,7 +60,7 @@ impl Shard {
         LogId::new(TERM, self.applied().map_or(1, |last| last.index.saturating_add(1)))
     }
 
-    pub(crate) fn build_entry(group: crate::GroupId, index: u64, payload: Bytes) -> Record {
+    pub(crate) fn build_entry(group: crate::log::GroupId, index: u64, payload: Bytes) -> Record {
         let log_id = LogId::new(TERM, index);
         let payload = EntryPayload::Commands(payload);
         Record::Entry { group, log_id, payload }

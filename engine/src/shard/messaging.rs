@@ -7,9 +7,12 @@ use siphasher::sip128::SipHasher24;
 
 use super::Shard;
 use crate::{
-    AccessMarks, AccessPolicy, AccessStatus, Claim, ClaimReply, CommandStatus, CompactUserPresence,
-    DeviceId, MailboxStat, MarkId, PublishedKeyStatus, RevokedSessions, SenderAccess, Session,
-    SessionRecord, ShardRange, StoredReport, UserPresence, state::DeviceSessions,
+    command::{AccessPolicy, Claim, ClaimReply, CommandStatus, DeviceId, MarkId, Session},
+    state::{
+        AccessMarks, AccessStatus, CompactUserPresence, DeviceSessions, MailboxStat,
+        PublishedKeyStatus, RevokedSessions, SenderAccess, SessionRecord, ShardRange, StoredReport,
+        UserPresence,
+    },
 };
 
 impl Shard {
@@ -136,7 +139,7 @@ impl Shard {
         self.state().device_keys().device_list(user)
     }
 
-    /// The devices that [`SetListedDevices`](crate::SetListedDevices) has named for the user's
+    /// The devices that [`SetListedDevices`](crate::command::SetListedDevices) has named for the user's
     /// current list.
     #[must_use]
     pub fn listed_devices(&self, user: &[u8]) -> Option<Vec<u16>> {
@@ -152,7 +155,7 @@ impl Shard {
 
     /// `None` if the device has published no keys.
     #[must_use]
-    pub fn mailbox_history(&self, device: &DeviceId) -> Option<crate::MailboxHistory> {
+    pub fn mailbox_history(&self, device: &DeviceId) -> Option<crate::state::MailboxHistory> {
         self.login_status(device).history
     }
 
@@ -169,7 +172,7 @@ impl Shard {
 
     /// [`Self::key_status`] and [`Self::mailbox_history`] in one look-up.
     #[must_use]
-    pub fn login_status(&self, device: &DeviceId) -> crate::LoginStatus {
+    pub fn login_status(&self, device: &DeviceId) -> crate::state::LoginStatus {
         self.state.load().device_keys().login_status(device)
     }
 
@@ -224,7 +227,7 @@ impl Shard {
     /// The reply to a claim that `apply` would not run, because it was repeated or cancelled.
     #[doc(hidden)]
     #[must_use]
-    pub fn answer_marked_claim(&self, claim: &Claim) -> Option<crate::Reply> {
+    pub fn answer_marked_claim(&self, claim: &Claim) -> Option<crate::command::Reply> {
         self.state().answer_marked_claim(claim)
     }
 
@@ -267,6 +270,10 @@ impl Shard {
         count_min: usize,
     ) -> (Vec<Session>, Option<usize>) {
         self.state().sessions().find_sessions(gateways, cursor, count_min)
+    }
+
+    pub(crate) fn has_used_device(&self, user: &[u8]) -> bool {
+        self.state().sessions().has_used_device(user, self.log_time_ms())
     }
 
     pub(crate) fn list_users_of_bucket(&self, bucket: usize) -> Vec<Bytes> {

@@ -12,16 +12,19 @@ use bytes::Bytes;
 
 use super::{FetchError, Shard};
 use crate::{
-    Command, EntryReader, Position, ShardRange,
     budget::Urgency,
-    command::{copy_as_paced, read_stamp_ms},
+    command::{Command, EntryReader, copy_as_paced, read_stamp_ms},
+    fs::read_pool::copy_to_buffer,
     limits::{
         EXPIRED_VALUES_PER_ENTRY, EXPIRED_VALUES_PER_PACED_COMMAND, HURRIED_EXPIRY_PIECE_VALUES,
         VALUE_PAGE_MAX,
     },
+    log::Position,
     os::release_freed_memory,
-    read_pool::copy_to_buffer,
-    state::{DefragmentationProgress, ScanDirection, ValuePage, ValueSnapshot, ValueSubscription},
+    state::{
+        DefragmentationProgress, ScanDirection, ShardRange, ValuePage, ValueSnapshot,
+        ValueSubscription,
+    },
     value::{
         FileLocation, NameRange, NamespaceStats, Value, ValueChange, ValueInfo, ValueKey,
         ValueRecord, ValueStats,
@@ -289,7 +292,7 @@ impl Shard {
     }
 
     /// Makes a new entry a paced one, if clients would otherwise wait for a backlog, or a watcher be
-    /// overrun by it. In a cluster, that needs [`FORMAT_STEPS`](crate::FORMAT_STEPS).
+    /// overrun by it.
     #[must_use]
     pub fn pace_expiry(&self, entry: Bytes) -> Bytes {
         let should_pace = read_stamp_ms(&entry)

@@ -19,18 +19,20 @@ use super::{
     },
 };
 use crate::{
-    DecodeError, EntryPayload, FORMAT_LISTED_DEVICES, KeyRouting, LogId, META_GROUP, Position,
+    codec::DecodeError,
     command::{
-        Command, DecodedCommand, EntryReader, Init, InitCluster, RecordRef, Rules, ValueOperation,
+        Command, CommandStatus, DecodedCommand, EntryReader, Init, InitCluster, RecordRef, Reply,
+        Rules, ValueOperation,
     },
-    dates::{CorrectDate, subtract_offset},
-    format::FORMAT_UNLIMITED_REVOCATIONS,
+    format::replayed::{FORMAT_LISTED_DEVICES, FORMAT_UNLIMITED_REVOCATIONS},
     limits::{
         EXPIRED_VALUES_PER_ENTRY, EXPIRED_VALUES_PER_PACED_COMMAND, GENERATION_MAX,
         PREFETCH_COMMANDS, SHARDS_MAX,
     },
+    log::{EntryPayload, LogId, META_GROUP, Position},
     planted,
-    reply::{CommandStatus, Reply},
+    time::{CorrectDate, dates::subtract_offset},
+    value::KeyRouting,
 };
 
 /// Why an entry was not applied. The state is unchanged.
@@ -344,6 +346,9 @@ impl ReplicatedState {
             Command::ClaimSharedWithUserToken(c) => self.claim_unless_marked(&c.claim, || {
                 self.logins().claim_tab(context, c, TokenScope::User, &self.mailboxes())
             }),
+            Command::ResumeTab(c) => self.claim_unless_marked(&c.login.claim, || {
+                self.logins().resume_tab(context, c, &self.mailboxes())
+            }),
             Command::CancelClaim(c) => Reply::Released(self.cancel_claim(context, c)),
             Command::Release(c) => Reply::Released(self.sessions().release(context, c)),
             Command::Unregister(c) => Reply::Unregistered(self.sessions().unregister(context, c)),
@@ -516,6 +521,7 @@ fn user_of(command: &Command) -> Option<&[u8]> {
         | Command::ClaimWithUserToken(c)
         | Command::ClaimShared(c)
         | Command::ClaimSharedWithUserToken(c) => Some(&c.claim.device.user),
+        Command::ResumeTab(c) => Some(&c.login.claim.device.user),
         Command::Release(c) => Some(&c.device.user),
         Command::Ack(c) => Some(&c.device.user),
         other => other.message().map(|message| &message.to_user[..]),

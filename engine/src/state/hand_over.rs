@@ -11,9 +11,12 @@ use super::{
     header::{HandOver, HandOverPhase},
 };
 use crate::{
-    CommandStatus, FORMAT_DATES, GroupId, HandOverCommand, KeyRouting, ShardRange, ValueKey,
-    format::{FORMAT_SMALL_TRIMS, FORMAT_UNLIMITED_REVOCATIONS},
+    command::{CommandStatus, HandOverCommand},
+    format::replayed::{FORMAT_DATES, FORMAT_SMALL_TRIMS, FORMAT_UNLIMITED_REVOCATIONS},
     limits::{SHARDS_MAX, TRIM_RECORDS_MAX, USER_BUCKETS, VALUE_BUCKETS},
+    log::GroupId,
+    state::ShardRange,
+    value::{KeyRouting, ValueKey},
 };
 
 const _: () = assert!(USER_BUCKETS == VALUE_BUCKETS && USER_BUCKETS <= u16::MAX as usize);

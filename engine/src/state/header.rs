@@ -3,10 +3,14 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::{
-    Calendar, FORMAT_NEWEST, GroupId, KeyRouting, LogId, Position, ShardRange,
     codec::{ByteReader, DecodeError, put_count},
     command::Rules,
+    format::FORMAT_NEWEST,
     limits::{GENERATION_MAX, SHARDS_MAX},
+    log::{GroupId, LogId, Position},
+    state::ShardRange,
+    time::Calendar,
+    value::KeyRouting,
 };
 
 const FORMAT_FIRST: u8 = 1;

@@ -26,8 +26,8 @@ use std::{
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::{
-    CommandStatus, MarkId,
     codec::{ByteReader, DecodeError},
+    command::{CommandStatus, MarkId},
     limits::{MARK_LIFE_MS, MARKS_MAX},
 };
 
@@ -173,7 +173,7 @@ mod tests {
     use std::convert::Infallible;
 
     use super::*;
-    use crate::Command;
+    use crate::command::Command;
 
     fn id(number: u64) -> MarkId {
         MarkId::of_call(&number.to_le_bytes(), &Command::Tick, 0)

@@ -11,12 +11,12 @@ mod tests;
 use std::collections::BTreeMap;
 
 use crate::{
-    CellGateways, CellId, CellMap, FORMAT_HASH_TAGS, FormatFeature, KeyRouting,
-    command::{AddApiKey, ApiKeyId, Command, RaiseFormat},
+    command::{AddApiKey, ApiKeyId, CellGateways, Command, CommandStatus, RaiseFormat, Reply},
+    format::{FORMAT_OLDEST_SERVED, FormatFeature, replayed::FORMAT_HASH_TAGS},
     limits::API_KEYS_MAX,
     redacted::redacted_debug,
-    reply::{CommandStatus, Reply},
-    state::ApplyContext,
+    state::{ApplyContext, CellId, CellMap},
+    value::KeyRouting,
 };
 
 pub(crate) use encode::{decode_meta, encode_meta};
@@ -105,6 +105,12 @@ impl MetaState {
         feature.is_in(self.format())
     }
 
+    /// False while the cluster is being founded, and until old data has risen.
+    #[must_use]
+    pub fn has_served_format(&self) -> bool {
+        self.format() >= FORMAT_OLDEST_SERVED
+    }
+
     /// The replicas of each shard, their moves, and the roles of the nodes.
     pub fn placement(&self) -> &Placement {
         &self.placement
@@ -178,6 +184,7 @@ impl MetaState {
             | Command::ClaimWithUserToken(_)
             | Command::ClaimShared(_)
             | Command::ClaimSharedWithUserToken(_)
+            | Command::ResumeTab(_)
             | Command::Release(_)
             | Command::Unregister(_)
             | Command::ForgetPushToken(_)

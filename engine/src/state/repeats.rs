@@ -8,10 +8,12 @@
 
 use super::{ApplyContext, ReplicatedState, marks::Mark};
 use crate::{
-    ALL_DEVICES, DeviceId, SessionRecord,
-    command::{CancelClaim, Claim, Command, MarkId, MarkedCommand, Release},
+    command::{
+        ALL_DEVICES, CancelClaim, Claim, ClaimReply, Command, CommandStatus, DeviceId, MarkId,
+        MarkedCommand, Release, ReleaseReply, Reply, TabRefusal,
+    },
     planted,
-    reply::{ClaimReply, CommandStatus, ReleaseReply, Reply, TabRefusal},
+    state::SessionRecord,
 };
 
 impl ReplicatedState {
@@ -150,8 +152,8 @@ impl ReplicatedState {
                 Reply::Revoked(reply),
             ) => {
                 reply.revoked_at_ms = first;
-                reply.sessions =
-                    revoked_sessions(self.sessions().find_login_device(&revoke.device));
+                let login = self.sessions().find_login_device(&revoke.device, self.log_time_ms());
+                reply.sessions = revoked_sessions(login);
             }
             (Command::Erase(erase), Reply::Erased(reply)) => {
                 reply.devices = first as u32;

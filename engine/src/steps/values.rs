@@ -6,11 +6,11 @@ use bytes::Bytes;
 
 use super::effects::{OPEN_VERSION, PendingEffects, PendingRounds, SeenValue, WriteResult};
 use crate::{
-    GroupId,
     command::{
-        FieldAction, RecordRef, ValueCondition, ValueOperation, WriteValue, step_effects::ReadCheck,
+        FieldAction, RecordRef, ValueCondition, ValueOperation, ValueOutcome, ValueReply,
+        WriteValue, step_effects::ReadCheck,
     },
-    reply::{ValueOutcome, ValueReply},
+    log::GroupId,
     shard::{FetchError, Shard},
     state::{decide, resolve_expiry},
     value::{Expiry, NEVER, Value, ValueInfo, ValueKey, ValueRecord},
@@ -136,7 +136,7 @@ impl<'a> StepValues<'a> {
     }
 
     /// Makes a write as `apply` would, but without a memory limit. It must be for one key, and must pass
-    /// [`Command::check`](crate::Command::check).
+    /// [`Command::check`](crate::command::Command::check).
     ///
     /// The call may take the operation out of `write`, so do not use `write` again. It is borrowed
     /// only because moving it would copy many bytes.

@@ -31,7 +31,9 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::sections::{FileKind, SectionError};
 use crate::{
-    DecodeError, GroupId, LogId, codec::ByteReader, limits::NAME_BYTES_MAX,
+    codec::{ByteReader, DecodeError},
+    limits::NAME_BYTES_MAX,
+    log::{GroupId, LogId},
     storage::sections::SectionWriter,
 };
 
@@ -164,7 +166,7 @@ impl<'a> BackupWriter<'a> {
     pub fn with_groups(
         out: &'a mut dyn Write,
         manifest: &Manifest,
-        groups: &[crate::GroupId],
+        groups: &[crate::log::GroupId],
     ) -> io::Result<Self> {
         let mut sections = SectionWriter::new(out, FILE_KIND)?;
         let mut bytes = manifest.encode();

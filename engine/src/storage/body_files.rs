@@ -37,10 +37,10 @@ use self::{
 };
 use super::list_numbers;
 use crate::{
-    GroupId,
     budget::BackgroundBudget,
     fs::{FileHandle, Files, OpenMode, map::FileMap},
     limits::BODY_FILES_MAX,
+    log::GroupId,
     state::{MessageLocation, QueuedMessage, UserRecord},
     value::FileLocation,
 };

@@ -41,10 +41,10 @@ use super::{
     state_sections::StateLoadError,
 };
 use crate::{
-    GroupId, LogId,
     budget::BackgroundBudget,
     fs::{FileCursor, Files, OpenMode, map::FileMap},
     limits::FILE_WRITE_BYTES,
+    log::{GroupId, LogId},
     planted,
     state::{DedupWindow, ReplicatedState, encode_dedup_index, encode_user_count},
 };

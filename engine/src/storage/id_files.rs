@@ -34,11 +34,11 @@ use super::{
     state_sections::StateLoadError,
 };
 use crate::{
-    DecodeError, GroupId,
     budget::BackgroundBudget,
-    codec::ByteReader,
+    codec::{ByteReader, DecodeError},
     fs::{FileCursor, Files, OpenMode},
     limits::{FILE_WRITE_BYTES, ID_FILE_SECTION_IDS, ID_FILES_MAX},
+    log::GroupId,
     planted,
     state::{DedupEntry, DedupIndex, DedupWindow, decode_ids, encode_ids},
 };

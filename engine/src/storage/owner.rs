@@ -14,10 +14,11 @@ use thiserror::Error;
 
 use super::checkpoint;
 use crate::{
-    GroupId,
     fs::{Files, ReadOnlyFiles},
-    group_of_shard,
-    log::{self, FileError, GroupStates, Log, LogOpenError, LogOptions, LogUse, WriterMode},
+    log::{
+        self, FileError, GroupId, GroupStates, Log, LogOpenError, LogOptions, LogUse, WriterMode,
+        group_of_shard,
+    },
 };
 
 /// The only group of an embedded store.

@@ -11,7 +11,7 @@
 //! until the next start removes them.
 //!
 //! ```
-//! use switchboard_engine::{Options, Store, fs::RealFiles, scrub};
+//! use switchboard_engine::{Options, Store, internal::{fs::RealFiles, scrub}};
 //!
 //! let dir = tempfile::tempdir()?;
 //! drop(Store::open(dir.path(), Options::default())?);
@@ -38,10 +38,9 @@ use super::{
     sections::{FileKind, SectionError, SectionReader},
 };
 use crate::{
-    GroupId,
     fs::{FileCursor, FileHandle, Files, OpenMode},
     limits::FILE_WRITE_BYTES,
-    log::{FileError, LogOpenError, inspect},
+    log::{FileError, GroupId, LogOpenError, inspect},
 };
 
 /// The result of a scrub.

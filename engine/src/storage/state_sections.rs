@@ -17,8 +17,8 @@ use thiserror::Error;
 
 use super::sections::{SectionError, SectionWriter};
 use crate::{
-    DecodeError, GroupId,
-    codec::ByteReader,
+    codec::{ByteReader, DecodeError},
+    log::GroupId,
     state::{
         AccessTable, Dedup, DedupWindow, GroupHeader, MarkBuckets, MetaState, ReplicatedState,
         Revocations, decode_dedup, decode_meta, encode_dedup, encode_meta,

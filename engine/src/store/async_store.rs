@@ -8,7 +8,9 @@ use super::{
     scope::ValueScope, values::check_reply,
 };
 use crate::{
-    Command, Expiry, Value, ValueKey, ValueReply, storage::body_files::measure_read_buffer,
+    command::{Command, ValueReply},
+    storage::body_files::measure_read_buffer,
+    value::{Expiry, Value, ValueKey},
 };
 
 /// A [`Store`] whose calls are futures, for any async runtime. Clones share the store. It has all calls

@@ -13,9 +13,9 @@ use super::{
     scope::{SlidingRead, ValueScope, allow_conflict},
 };
 use crate::{
-    Command, Expiry, UpdateAction, UpdateExpiry, Value, ValueKey, ValueOperation, ValueReply,
-    WriteValue,
+    command::{Command, ValueOperation, ValueReply, WriteValue},
     limits::{CLEARED_AT_ONCE, VALUE_PAGE_MAX},
+    value::{Expiry, UpdateAction, UpdateExpiry, Value, ValueKey},
 };
 
 /// An async read of a range begins with a page of this many values, because the range may end early.

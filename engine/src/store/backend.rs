@@ -3,7 +3,10 @@
 use std::{pin::Pin, time::Duration};
 
 use super::{AsyncValueWatch, ValueError};
-use crate::{Command, Value, ValueKey, ValueReply};
+use crate::{
+    command::{Command, ValueReply},
+    value::{Value, ValueKey},
+};
 
 /// What a call of a [`ValueBackend`] returns.
 #[doc(hidden)]

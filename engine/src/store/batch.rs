@@ -6,8 +6,9 @@ use bytes::Bytes;
 
 use super::{ValueError, scope::ValueScope};
 use crate::{
-    Expiry, ValueBatch, ValueLimitError, ValueOperation,
+    command::{ValueBatch, ValueOperation},
     limits::{BATCH_BYTES_MAX, BATCH_WRITES_MAX},
+    value::{Expiry, ValueLimitError},
 };
 
 /// Up to 1,024 writes and conditions, with 1.5 MiB of keys and values. [`Values::apply`](crate::Values::apply)

@@ -15,9 +15,10 @@ use parking_lot::Mutex;
 
 use super::{CommitMode, GROUP, Options};
 use crate::{
-    CheckpointError, Clock, Shard,
     budget::Urgency,
     log::{AppendError, Log, Space, SpaceLevel},
+    shard::{CheckpointError, Shard},
+    time::Clock,
 };
 
 /// When disk space is low, the checkpoint threshold is `checkpoint_bytes` divided by this number.

@@ -16,7 +16,7 @@ use std::{
     collections::VecDeque,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering},
         mpsc::{self, Receiver, SyncSender, TrySendError},
     },
     time::Duration,
@@ -35,15 +35,18 @@ use self::queued_call::{QueuedCall, is_refusal, take_entry};
 use super::{
     CommitMode, GROUP, StoreError,
     checkpointer::StoreCheckpointer,
-    formats::find_raise_for_revocations,
+    formats::needed_format,
     memory::{CONNECTION_BYTES, MemoryWatch, estimate_state_bytes},
     process::OwnerProcess,
     session_listeners::SessionListeners,
     time::StoreTime,
 };
 use crate::{
-    Clock, Command, CommandStatus, EntryBuilder, EntryPayload, Reply, Shard, ValueOperation,
-    log::{AppendError, Log, Record},
+    command::{Command, CommandStatus, EntryBuilder, Reply, RequireFormat, ValueOperation},
+    format::{FORMAT_OLDEST, FORMAT_OLDEST_SERVED},
+    log::{AppendError, EntryPayload, Log, Record},
+    shard::Shard,
+    time::Clock,
 };
 
 /// With a mapped tail, free space is measured after this many bytes of log, because that is a system call.
@@ -59,6 +62,8 @@ pub(super) struct Committer {
     pub(super) owner: OwnerProcess,
     /// Bytes in the mapped tail since the disk last had enough space.
     unchecked_bytes: AtomicUsize,
+    /// A copy of the shard's format, which a mapped write reads without a lock.
+    format: AtomicU32,
     pub(super) checkpointer: StoreCheckpointer,
     pub(super) log: Log,
     pub(super) shard: Arc<Shard>,
@@ -103,6 +108,7 @@ impl Committer {
             mode,
             owner,
             unchecked_bytes: AtomicUsize::new(SPACE_CHECK_BYTES),
+            format: AtomicU32::new(shard.format()),
             checkpointer,
             log,
             time: StoreTime::new(clock, shard.clone()),
@@ -139,6 +145,18 @@ impl Committer {
             return Ok(Vec::new());
         }
         self.commit_call(QueuedCall::new(commands))
+    }
+
+    /// Raises a format that is no longer served. If the log refuses that, the next commit does it.
+    pub(super) fn rise_if_room(&self) -> Result<(), StoreError> {
+        if self.shard.format() >= FORMAT_OLDEST_SERVED {
+            return Ok(());
+        }
+        match self.commit(vec![Command::RequireFormat(RequireFormat::new(FORMAT_OLDEST_SERVED))]) {
+            Err(error) if is_refusal(&error) => Ok(()),
+            Ok(_) | Err(StoreError::Refused { status: CommandStatus::Overloaded }) => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 
     /// Like [`Self::commit`], but on a full disk it refuses commands that need space.
@@ -214,6 +232,9 @@ impl Committer {
             other => matches!(other, Command::Tick),
         };
         if !is_small || self.is_check_due() || self.is_closed.load(Ordering::Relaxed) {
+            return Err(command);
+        }
+        if self.format.load(Ordering::Relaxed) < needed_format(&command, &self.shard) {
             return Err(command);
         }
         let reading = self.time.read();
@@ -303,10 +324,8 @@ impl Committer {
             }
         }
         let commands = calls.iter().flat_map(|call| call.commands.as_slice());
-        if let Some(raise) = find_raise_for_revocations(&self.shard, commands) {
-            let (caller, _) = oneshot::channel();
-            calls.push_front(QueuedCall { caller: Some(caller), ..QueuedCall::new(vec![raise]) });
-        }
+        let format =
+            commands.map(|it| needed_format(it, &self.shard)).max().unwrap_or(FORMAT_OLDEST);
         while !calls.is_empty() {
             let mut counts = Vec::new();
             let build_entry = |now_ms| {
@@ -316,7 +335,7 @@ impl Committer {
             };
             let began_at = gatherer.as_deref().map(CallGatherer::now).unwrap_or_default();
             // After a panic, it is unknown whether the log has an entry that the state lacks.
-            match self.shard.poison_on_panic(|| self.commit_entry(build_entry)) {
+            match self.shard.poison_on_panic(|| self.commit_entry(format, build_entry)) {
                 Ok(replies) => {
                     if let Some(gatherer) = &mut gatherer {
                         gatherer.note_commit(began_at, counts.len(), self.queue.len());
@@ -356,9 +375,9 @@ impl Committer {
         if self.mode == CommitMode::Synced { self.log.budget().sync_time() } else { Duration::ZERO }
     }
 
-    /// Commits the entry that `build` makes for the current log time, after a correction of the date
-    /// if one is due.
-    fn commit_entry(&self, build: impl FnOnce(u64) -> Bytes) -> CallResult {
+    /// Commits the entry that `build` makes for the current log time. A correction of the date and
+    /// a rise to `format` come first, if they are due.
+    fn commit_entry(&self, format: u32, build: impl FnOnce(u64) -> Bytes) -> CallResult {
         self.check_usable()?;
         if self.is_closed.load(Ordering::Relaxed) {
             return Err(StoreError::Closed);
@@ -369,14 +388,25 @@ impl Committer {
         }
         let mut reading = self.time.read();
         if let Some(correction) = reading.correction {
-            let mut builder = EntryBuilder::new(reading.log_time_ms);
-            let pushed = builder.push(&Command::CorrectDate(correction));
-            debug_assert!(pushed.is_ok(), "every correction is valid");
-            self.append_and_apply(&builder.finish())?;
+            self.commit_alone(reading.log_time_ms, &Command::CorrectDate(correction))?;
             self.time.alarms.fetch_add(1, Ordering::Relaxed);
             reading = self.time.read();
         }
-        self.append_and_apply(&build(reading.log_time_ms))
+        if self.mode != CommitMode::ReadOnly && self.shard.format() < format {
+            let raise = Command::RequireFormat(RequireFormat::new(format));
+            self.commit_alone(reading.log_time_ms, &raise)?;
+        }
+        let applied = self.append_and_apply(&build(reading.log_time_ms));
+        self.format.store(self.shard.format(), Ordering::Relaxed);
+        applied
+    }
+
+    /// Commits a command of the store itself, in an entry of its own.
+    fn commit_alone(&self, now_ms: u64, command: &Command) -> CallResult {
+        let mut builder = EntryBuilder::new(now_ms);
+        let pushed = builder.push(command);
+        debug_assert!(pushed.is_ok(), "the store's own commands are valid");
+        self.append_and_apply(&builder.finish())
     }
 
     fn append_and_apply(&self, payload: &Bytes) -> CallResult {
@@ -454,7 +484,10 @@ fn copy_error(error: &StoreError) -> StoreError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Erase, Options, Store};
+    use crate::{
+        command::Erase,
+        store::{Options, Store},
+    };
 
     #[test]
     fn a_call_with_an_invalid_command_is_refused_whole_and_later_calls_commit() {

@@ -20,9 +20,8 @@
 //! }
 //! ```
 
-#[doc(hidden)]
 #[allow(missing_docs, reason = "only for the crates of this workspace")]
-pub mod backend;
+pub(crate) mod backend;
 pub mod blocking;
 #[allow(missing_docs, reason = "only for the crates of this workspace")]
 mod changed_users;
@@ -51,7 +50,7 @@ use std::{
 
 use bytes::Bytes;
 
-use self::backend::{DirectoryBackend, EnqueueResult};
+use self::backend::{DirectoryBackend, EnqueueResult, PageLimits, PageRequest};
 pub use self::{
     connection::Connection,
     error::{ConnectionEnd, DirectoryError},
@@ -61,7 +60,10 @@ pub use self::{
 };
 #[doc(inline)]
 pub use crate::command::AccessPolicy;
-use crate::{DeviceId, Enqueue, MessageKind};
+use crate::{
+    command::{DeviceId, Enqueue, MessageKind},
+    limits::{DIRECTORY_PAGE_BYTES, DIRECTORY_PAGE_MESSAGES},
+};
 
 /// The sender that stands for the back end itself. No policy keeps its messages out, and it has no
 /// mailbox.
@@ -202,13 +204,39 @@ impl Directory {
         self.backend.clone().devices(user).await
     }
 
+    /// Reads the waiting messages of a device that follow `after_seq`, oldest first. It needs no
+    /// connection and removes nothing, so it also works in a read-only store. In a cluster, it needs the
+    /// role `gateway` or `operator`.
+    ///
+    /// One call returns at most 256 messages and 256 KiB of bodies. Begin with 0, and continue with the
+    /// last [`Message::seq`] until the result is empty.
+    pub async fn peek(
+        &self,
+        device: impl Into<DeviceId>,
+        after_seq: u64,
+    ) -> Result<Vec<Message>, DirectoryError> {
+        let device = checks::check_device(device.into())?;
+        let limits =
+            PageLimits { messages_max: DIRECTORY_PAGE_MESSAGES, bytes_max: DIRECTORY_PAGE_BYTES };
+        let request = PageRequest { device, after_seq, position: 0, limits };
+        let mut page = self.backend.clone().fetch(request, Arc::default()).await?;
+        let messages = page.take_all().unwrap_or_default();
+        Ok(messages.into_iter().map(|stored| Message { stored, receiver: None }).collect())
+    }
+
+    /// Removes all waiting messages of a device, and returns their number. Those of device 1 are also
+    /// removed from the user's tabs. In a cluster, it needs the role `operator`.
+    ///
+    /// The device stays connected, and may still get messages that its connection has read ahead.
+    pub async fn purge(&self, device: impl Into<DeviceId>) -> Result<u64, DirectoryError> {
+        self.backend.purge(checks::check_device(device.into())?).await
+    }
+
     /// Revokes the logins of a device, and removes the device with its messages. That makes room for
     /// another device. Device 1 only loses its messages, because it always exists. Removing an unknown
     /// device is no error. In a cluster, it needs the role `operator`.
     pub async fn remove_device(&self, device: impl Into<DeviceId>) -> Result<(), DirectoryError> {
-        let device = device.into();
-        checks::check_user(&device.user)?;
-        checks::check_sender(&device)?;
+        let device = checks::check_device(device.into())?;
         self.backend.revoke(device.clone()).await?;
         self.backend.unregister(device).await
     }

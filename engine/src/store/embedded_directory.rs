@@ -11,9 +11,12 @@
 
 mod gateway;
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use bytes::Bytes;
@@ -32,21 +35,23 @@ use super::{
         DeviceSession, DeviceStatus, Directory, DirectoryError, SenderRule,
         backend::{
             ChangedUsers, ConnectionTable, DirectoryBackend, DirectoryFuture, EnqueueResult,
-            FetchedPage, FetchedPages, GatewayBackend, LocalGateways, PageLimits, PageRequest,
-            PresenceBackend,
+            FetchedPage, FetchedPages, GatewayBackend, LocalGateways, PURGE_REASON, PageLimits,
+            PageRequest, PresenceBackend,
         },
     },
-    formats::find_format_raise,
     process::OwnerProcess,
     refused_error,
     session_listeners::SessionListeners,
 };
 use crate::{
-    AccessChange, AccessCommand, AccessMark, AccessPolicy, Ack, Clock, Command, CommandStatus,
-    DeviceId, Enqueue, EnqueueFromUser, Erase, Release, Reply, Revoke, Session, Shard, Sweep,
-    Unregister,
+    command::{
+        AccessChange, AccessCommand, AccessMark, AccessPolicy, Ack, Command, CommandStatus,
+        DeviceId, Enqueue, EnqueueFromUser, Erase, Purge, Release, Reply, Revoke, Session, Sweep,
+        Unregister,
+    },
     limits::{EMBEDDED_GATEWAY_ID, SENDER_RULES_MAX, SWEEP_SESSIONS_MAX},
-    shard::PageBounds,
+    shard::{PageBounds, Shard},
+    time::Clock,
 };
 
 const INCARNATION: u64 = 1;
@@ -134,14 +139,11 @@ impl EmbeddedDirectory {
     fn submit_as(
         &self,
         style: CallStyle,
-        mut commands: Vec<Command>,
+        commands: Vec<Command>,
     ) -> DirectoryFuture<'static, Reply> {
         let submitted = self.with_committer(|committer| {
             if committer.mode == CommitMode::ReadOnly {
                 return Err(DirectoryError::ReadOnly);
-            }
-            if let Some(raise) = find_format_raise(committer.shard.format(), &commands) {
-                commands.insert(0, raise);
             }
             let count = commands.len();
             let result = match style {
@@ -195,27 +197,45 @@ impl EmbeddedDirectory {
         Box::pin(async move { released.await.map(drop) })
     }
 
-    async fn sweep_earlier_runs(&self) -> Result<(), DirectoryError> {
-        let mut is_swept = self.shared.is_swept.lock().await;
-        let gateways = self.with_committer(|committer| match committer.mode {
+    /// The gateways that have sessions, each with its incarnation.
+    fn list_session_gateways(&self) -> Result<BTreeSet<(u32, u64)>, DirectoryError> {
+        self.with_committer(|committer| match committer.mode {
             CommitMode::ReadOnly => Err(DirectoryError::ReadOnly),
             _ => Ok(committer.shard.session_gateways()),
-        })?;
-        let has_sessions = gateways.contains(&(EMBEDDED_GATEWAY_ID, INCARNATION));
-        let mut next_cursor = (!*is_swept && has_sessions).then_some(0);
+        })
+    }
+
+    async fn sweep_earlier_runs(&self) -> Result<(), DirectoryError> {
+        let mut is_swept = self.shared.is_swept.lock().await;
+        let gateways = self.list_session_gateways()?;
+        if !*is_swept && gateways.contains(&(EMBEDDED_GATEWAY_ID, INCARNATION)) {
+            self.sweep(EMBEDDED_GATEWAY_ID, INCARNATION).await?;
+        }
+        *is_swept = true;
+        Ok(())
+    }
+
+    /// Releases up to 0.8.0 let a program store sessions without a connection. Those have the
+    /// incarnation 0, and their devices would otherwise look connected permanently.
+    async fn sweep_sessions_without_connection(&self) -> Result<(), DirectoryError> {
+        for (gateway_id, incarnation) in self.list_session_gateways()? {
+            if incarnation == 0 {
+                self.sweep(gateway_id, incarnation).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn sweep(&self, gateway_id: u32, up_to_incarnation: u64) -> Result<(), DirectoryError> {
+        let mut next_cursor = Some(0);
         while let Some(cursor) = next_cursor {
-            let sweep = Sweep {
-                gateway_id: EMBEDDED_GATEWAY_ID,
-                up_to_incarnation: INCARNATION,
-                cursor,
-                sessions_max: SWEEP_SESSIONS_MAX,
-            };
+            let sweep =
+                Sweep { gateway_id, up_to_incarnation, cursor, sessions_max: SWEEP_SESSIONS_MAX };
             next_cursor = match self.submit(vec![Command::Sweep(sweep)]).await? {
                 Reply::Swept(swept) if swept.status == CommandStatus::Ok => swept.next_cursor,
                 reply => return Err(refused_error(&reply).into()),
             };
         }
-        *is_swept = true;
         Ok(())
     }
 
@@ -254,6 +274,7 @@ impl DirectoryBackend for EmbeddedDirectory {
         Box::pin(async move {
             self.listeners.start_listening();
             self.sweep_earlier_runs().await?;
+            self.sweep_sessions_without_connection().await?;
             Ok(Box::new(EmbeddedGateway { directory: self, table }) as Box<dyn GatewayBackend>)
         })
     }
@@ -348,6 +369,16 @@ impl DirectoryBackend for EmbeddedDirectory {
             Ok(now_ms.map(|now_ms| describe_devices(committer, devices, now_ms)))
         };
         self.read(try_read, |_| 0, read)
+    }
+
+    fn purge(&self, device: DeviceId) -> DirectoryFuture<'_, u64> {
+        let purge = Purge { device, reason: PURGE_REASON.into() };
+        Box::pin(async move {
+            match self.submit(vec![Command::Purge(purge)]).await? {
+                Reply::Purged(purged) if purged.status == CommandStatus::Ok => Ok(purged.messages),
+                reply => Err(refused_error(&reply).into()),
+            }
+        })
     }
 
     fn unregister(&self, device: DeviceId) -> DirectoryFuture<'_, ()> {

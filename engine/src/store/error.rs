@@ -5,13 +5,16 @@ use std::{io, path::PathBuf};
 use thiserror::Error;
 
 use crate::{
-    ApplyError, CheckpointError, CommandStatus, FetchError, ImportError, ShardOpenError,
-    ValueLimitError, WrongDirectory,
+    command::CommandStatus,
     limits::{
         BATCH_WRITES_MAX, DEDUP_SLICES, DEVICES_MAX, MAILBOX_RECEIPTS_DIVISOR, TTL_MS_MAX,
         USER_VALUES_MAX,
     },
     log::{AppendError, LogOpenError},
+    shard::{CheckpointError, FetchError, ImportError, ShardOpenError},
+    state::ApplyError,
+    storage::owner::WrongDirectory,
+    value::ValueLimitError,
 };
 
 /// Why a store cannot be opened.

@@ -15,7 +15,10 @@ use futures_util::future::try_join_all;
 use parking_lot::{Mutex, RwLock};
 
 use super::{BackendFuture, ValueBackend, ValueError, scope::allow_conflict};
-use crate::{Command, Expiry, ValueKey, ValueOperation, ValueReply, WriteValue};
+use crate::{
+    command::{Command, ValueOperation, ValueReply, WriteValue},
+    value::{Expiry, ValueKey},
+};
 
 /// A client of a cluster remembers its abandoned writes for this many keys and users, or up to twice as
 /// many.

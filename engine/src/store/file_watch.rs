@@ -18,11 +18,11 @@ use parking_lot::Mutex;
 
 use super::{CommitMode, Options, checkpointer::RETRY_PAUSE};
 use crate::{
-    CheckpointError, Clock, Shard,
     fs::Files,
     log::{FileError, Log},
-    shard::MappedTail,
+    shard::{CheckpointError, MappedTail, Shard},
     storage::owner::MAPPED_TAIL_FILE,
+    time::Clock,
 };
 
 pub(super) struct FileWatch {

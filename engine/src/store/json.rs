@@ -7,7 +7,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use self::encoder::encode;
 use super::{AsyncValues, Batch, ValueError, Values};
-use crate::{Expiry, UpdateAction, UpdateExpiry, Value};
+use crate::value::{Expiry, UpdateAction, UpdateExpiry, Value};
 
 impl Value {
     /// Decodes the value from JSON.

@@ -6,10 +6,11 @@ use bytes::Bytes;
 
 use super::{Store, StoreError, memory::estimate_state_bytes, refused_error};
 use crate::{
-    Command, CommandStatus, Erase, EraseReply, ExportError, Reply, ShardStats, Sweep,
+    command::{Command, CommandStatus, Erase, EraseReply, Reply, Unregister},
     fs::{OpenMode, is_file_reused},
-    limits::SWEEP_SESSIONS_MAX,
     log::{AppendError, Space},
+    shard::ExportError,
+    state::ShardStats,
     storage::owner::list_store_folders,
 };
 
@@ -51,28 +52,6 @@ impl Store {
         Ok(StoreUsage { keys, users, messages, memory_bytes, disk_bytes })
     }
 
-    /// Ends all sessions of a gateway, for example after its crash. Returns their number.
-    pub fn end_gateway_sessions(&self, gateway: u32) -> Result<u64, StoreError> {
-        let mut ended = 0;
-        let mut next_cursor = Some(0);
-        while let Some(cursor) = next_cursor {
-            let sweep = Sweep {
-                gateway_id: gateway,
-                up_to_incarnation: 0,
-                cursor,
-                sessions_max: SWEEP_SESSIONS_MAX,
-            };
-            match self.commit_one(Command::Sweep(sweep))? {
-                Reply::Swept(swept) if swept.status == CommandStatus::Ok => {
-                    ended += u64::from(swept.sessions);
-                    next_cursor = swept.next_cursor;
-                }
-                reply => return Err(refused_error(&reply)),
-            }
-        }
-        Ok(ended)
-    }
-
     /// Removes a user's devices, sessions, messages and values. The reply has the sessions whose
     /// connections the caller should close.
     pub fn erase(&self, user: impl AsRef<[u8]>) -> Result<EraseReply, StoreError> {
@@ -80,7 +59,8 @@ impl Store {
         match self.commit_one(Command::Erase(Erase { user }))? {
             Reply::Erased(erased) if erased.status == CommandStatus::Ok => {
                 for session in &erased.sessions {
-                    self.unregister(&session.device)?;
+                    let device = session.device.clone();
+                    self.commit_one(Command::Unregister(Unregister { device }))?;
                 }
                 Ok(erased)
             }

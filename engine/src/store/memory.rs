@@ -1,4 +1,4 @@
-//! Estimates the memory of an embedded store, and [trims](crate::memory_trim) once much of it is free.
+//! Estimates the memory of an embedded store, and [trims](crate::os::memory_trim) once much of it is free.
 //!
 //! Rejected alternatives:
 //! - Count the freed bytes. A busy queue frees much and reuses it at once, so it would always trim.
@@ -8,7 +8,7 @@ use std::mem;
 
 use parking_lot::Mutex;
 
-use crate::{Shard, memory_trim::request_trim};
+use crate::{os::memory_trim::request_trim, shard::Shard};
 
 // The first three are measured by the benchmark `mailbox-memory`.
 const USER_BYTES: u64 = 86;

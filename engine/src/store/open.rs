@@ -35,20 +35,21 @@ use super::{
     checkpointer::StoreCheckpointer,
     committer::{Committer, wake_channel},
     embedded_directory::EmbeddedDirectory,
-    formats::NEW_STORE_FORMAT,
     process::OwnerProcess,
     threads::StoreThreads,
     upkeep::StoreUpkeep,
 };
 use crate::{
-    CheckpointError, Command, CommandStatus, ExportHeader, ImportError, Init, Position, Reply,
-    RequireFormat, Restoration, Rules, Shard, ShardOptions,
+    command::{Command, CommandStatus, Init, Reply, RequireFormat, Rules},
+    format::FORMAT_NEWEST,
     fs::{Files, OpenMode, ReadOnlyFiles, UnlockedFiles, lacks_space},
-    hold_data_dir,
-    log::{self, FileError, Log, LogOpenError, LogUse, Record, WriterMode, read_disk_id},
-    shard::MappedTail,
+    log::{self, FileError, Log, LogOpenError, LogUse, Position, Record, WriterMode, read_disk_id},
+    shard::{
+        CheckpointError, ExportHeader, ImportError, MappedTail, Restoration, Shard, ShardOptions,
+    },
     storage::{
         backup::BackupReader,
+        hold_data_dir,
         owner::{DirectoryKind, STORE_RESTORING_FILE, list_store_folders, open_log},
     },
 };
@@ -62,6 +63,9 @@ impl Store {
     ///
     /// If the store has changed since its last [compaction](Self::compact), and that was over 12 hours
     /// ago, this call compacts it first.
+    ///
+    /// A store in a format from before the previous release rises to the format of that release. Older
+    /// releases cannot open it after that.
     ///
     /// # Errors
     /// See [`StoreOpenError`]. If a file is damaged, the error names the file and the offset.
@@ -156,6 +160,7 @@ impl Store {
             store.initialize(&*options.files, options.rules)?;
             store.upkeep.mark_as_compacted();
         } else if mode != CommitMode::ReadOnly {
+            committer.rise_if_room()?;
             store.upkeep.compact_if_overdue();
         }
         committer.checkpointer.catch_up();
@@ -173,7 +178,7 @@ impl Store {
         let mut dedup_key = [0; 16];
         files.fill_random(&mut dedup_key).map_err(StoreOpenError::Random)?;
         let init = Init { generation: 0, dedup_key, rules };
-        let format = RequireFormat::new(NEW_STORE_FORMAT);
+        let format = RequireFormat::new(FORMAT_NEWEST);
         let commands = vec![Command::Init(init), Command::RequireFormat(format)];
         match self.committer.commit(commands)?.as_slice() {
             [Reply::Done(CommandStatus::Ok), Reply::Done(CommandStatus::Ok)] => Ok(()),

@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::ValueError;
 use crate::{
-    Expiry, UpdateAction, UpdateExpiry, Value, ValueCondition, ValueKey, ValueLimitError,
-    ValueOperation, ValueOutcome, ValueReply, WriteValue, value::NameRange,
+    command::{ValueCondition, ValueOperation, ValueOutcome, ValueReply, WriteValue},
+    value::{Expiry, NameRange, UpdateAction, UpdateExpiry, Value, ValueKey, ValueLimitError},
 };
 
 /// A sliding read renews at most this often while other writes keep shortening the lifetime.
@@ -177,7 +177,7 @@ impl ValueError {
 }
 
 impl ValueReply {
-    /// Builds the reply that another node has given, for a [`ValueBackend`](crate::ValueBackend).
+    /// Builds the reply that another node has given, for a [`ValueBackend`](crate::store::ValueBackend).
     #[doc(hidden)]
     #[must_use]
     pub fn from_remote(outcome: ValueOutcome, version: u64, number: i64) -> Self {

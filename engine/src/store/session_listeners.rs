@@ -19,7 +19,9 @@ use super::directory::{
     },
 };
 use crate::{
-    Command, DeviceId, EntryReader, Release, Reply, Session, Shard, limits::EMBEDDED_GATEWAY_ID,
+    command::{Command, DeviceId, EntryReader, Release, Reply, Session},
+    limits::EMBEDDED_GATEWAY_ID,
+    shard::Shard,
 };
 
 #[derive(Default)]
@@ -176,7 +178,7 @@ impl SessionListeners {
     }
 }
 
-/// False for a session of [`Store::claim`](super::Store::claim), whose incarnation is 0.
+/// False for a session that was stored without a connection. Its incarnation is 0.
 fn is_of_directory(session: &Session) -> bool {
     session.gateway_id == EMBEDDED_GATEWAY_ID && session.incarnation != 0
 }

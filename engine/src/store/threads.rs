@@ -16,7 +16,7 @@ use super::{
     committer::{Committer, wake_channel},
     upkeep::StoreUpkeep,
 };
-use crate::{Shard, limits::UPKEEP_INTERVAL};
+use crate::{limits::UPKEEP_INTERVAL, shard::Shard};
 
 /// How long an open entry waits for further writes before the log syncs it.
 const OPEN_ENTRY_WAIT: Duration = Duration::from_millis(1);

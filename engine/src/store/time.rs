@@ -8,8 +8,11 @@ use std::sync::{
 use parking_lot::Mutex;
 
 use crate::{
-    Clock, Shard,
-    timekeeper::{ClockSample, TimeReading, Timekeeper},
+    shard::Shard,
+    time::{
+        Clock,
+        timekeeper::{ClockSample, TimeReading, Timekeeper},
+    },
 };
 
 pub(super) struct StoreTime {

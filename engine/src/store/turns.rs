@@ -20,7 +20,10 @@ use std::{
 use async_channel::{Receiver, Sender};
 use parking_lot::Mutex;
 
-use crate::{Command, ValueKey, ValueOperation};
+use crate::{
+    command::{Command, ValueOperation},
+    value::ValueKey,
+};
 
 /// An update loses its turn after holding it for one or two of these intervals while others wait.
 const UPDATE_STALL_INTERVAL: Duration = Duration::from_secs(1);

@@ -20,14 +20,16 @@ use super::{
     session_listeners::plan_release,
 };
 use crate::{
-    CheckpointError, Clock, CompactionSchedule, MachineMemory, MemorySample, Shard,
     budget::{Urgency, exclude_wait, is_job_yielding, pause_if_due},
     fs::Files,
     limits::{
         FREQUENT_WRITE_INTERVAL, HOLE_BYTES_MIN, UPKEEP_INTERVAL, VALUE_MEMORY_BYTES_MAX,
         WATCH_EXPIRY_INTERVAL,
     },
-    os::monotonic_time,
+    os::{MachineMemory, MemorySample, monotonic_time},
+    shard::{CheckpointError, Shard},
+    storage::compaction::CompactionSchedule,
+    time::Clock,
 };
 
 pub(super) struct StoreUpkeep {
@@ -309,7 +311,13 @@ mod tests {
     use std::{cell::Cell, fs};
 
     use super::*;
-    use crate::{Batch, ManualClock, Store, ValueChange, fs::sim::SimFiles, log::WriterMode};
+    use crate::{
+        fs::sim::SimFiles,
+        log::WriterMode,
+        store::{Batch, Store},
+        time::ManualClock,
+        value::ValueChange,
+    };
 
     const LIFETIME: Duration = Duration::from_secs(60);
 

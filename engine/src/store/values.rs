@@ -7,9 +7,11 @@ use super::{
     scope::{SlidingRead, ValueScope, allow_conflict},
 };
 use crate::{
-    Command, Expiry, Reply, StoreError, UpdateAction, UpdateExpiry, Value, ValueInfo,
-    ValueOperation, ValuePage, ValueReply, WriteValue, limits::CLEARED_AT_ONCE,
-    state::ScanDirection, value::NameRange,
+    command::{Command, Reply, ValueOperation, ValueReply, WriteValue},
+    limits::CLEARED_AT_ONCE,
+    state::{ScanDirection, ValuePage},
+    store::StoreError,
+    value::{Expiry, NameRange, UpdateAction, UpdateExpiry, Value, ValueInfo},
 };
 
 /// An iterator reads at most this many values ahead.

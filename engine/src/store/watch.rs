@@ -17,8 +17,9 @@ use super::{
     process::OwnerProcess,
 };
 use crate::{
-    ChangeQueue, ChangeQueueOptions, ValueChange, ValueInfo, ValueKey,
     limits::{VALUE_WATCH_DATA_BYTES, WATCH_EXPIRY_INTERVAL},
+    shard::{ChangeQueue, ChangeQueueOptions},
+    value::{ValueChange, ValueInfo, ValueKey},
 };
 
 /// `None` once the store is closed. Closing takes the lock, and so waits for a watch that is using the

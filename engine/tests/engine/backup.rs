@@ -4,7 +4,7 @@ use std::io::Read;
 
 use switchboard_engine::{
     GroupId, LogId,
-    backup::{BackupError, BackupReader, BackupWriter, Manifest, Part},
+    internal::backup::{BackupError, BackupReader, BackupWriter, Manifest, Part},
 };
 
 fn sample_backup() -> Vec<u8> {

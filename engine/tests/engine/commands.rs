@@ -2,14 +2,17 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use switchboard_engine::CorrectDate;
+use switchboard_engine::internal::CorrectDate;
 use switchboard_engine::{
-    Ack, AddApiKey, BeginMoves, Claim, ClaimKey, ClaimWithToken, Command, DeviceId, EndIncarnation,
-    EndMove, Enqueue, EnqueueForDevices, EntryBuilder, EntryReader, Erase, ForgetPushToken,
-    GatewayKind, HandOverCommand, Init, InitCluster, MessageKind, MoveEnd, MoveStep, NodeState,
-    NoteMove, PlacementIntent, PublishKeys, Purge, RaiseFormat, ReadmitNode, RegisterGateway,
-    Release, RemoveApiKey, ReplicaMove, Revoke, Rules, SetDeviceList, SetNode, SetNodeState,
-    SetPlacement, ShardRange, SplitCommand, Sweep, Unregister,
+    DeviceId, MessageKind, Rules,
+    internal::{
+        Ack, AddApiKey, BeginMoves, Claim, ClaimKey, ClaimWithToken, Command, EndIncarnation,
+        EndMove, Enqueue, EnqueueForDevices, EntryBuilder, EntryReader, Erase, ForgetPushToken,
+        GatewayKind, HandOverCommand, Init, InitCluster, MoveEnd, MoveStep, NodeState, NoteMove,
+        PlacementIntent, PublishKeys, Purge, RaiseFormat, ReadmitNode, RegisterGateway, Release,
+        RemoveApiKey, ReplicaMove, Revoke, SetDeviceList, SetNode, SetNodeState, SetPlacement,
+        ShardRange, SplitCommand, Sweep, Unregister,
+    },
 };
 
 fn any_device() -> impl Strategy<Value = DeviceId> {

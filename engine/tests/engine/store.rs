@@ -32,10 +32,13 @@ use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use switchboard_engine::{
-    Ack, CheckpointError, CommandStatus, DeviceId, Enqueue, ManualClock, MessageKind, Options,
-    Rules, Store, StoreError,
-    fs::sim::{Random, SimFiles},
-    log::{AppendError, LogOptions, WriterMode},
+    AppendError, CheckpointError, CommandStatus, DeviceId, LogOptions, ManualClock, MessageKind,
+    Options, Rules, Store, StoreError,
+    internal::{
+        Ack, Enqueue, StoreCommands as _,
+        fs::sim::{Random, SimFiles},
+        log::WriterMode,
+    },
 };
 
 const START_MS: u64 = 1_700_000_000_000;

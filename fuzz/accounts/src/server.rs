@@ -7,10 +7,13 @@ mod requests;
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 use switchboard_engine::{
-    Command, DeviceId, EntryBuilder, EntryPayload, Erase, FORMAT_NEWEST, Init, LogId, RaiseFormat,
-    Reply, Revoke, Rules, Shard, ShardOptions, Unregister,
-    fs::{Files, sim::SimFiles},
-    log::{Log, LogOptions, Record, WriterMode},
+    DeviceId, LogId, LogOptions, Rules,
+    internal::{
+        Command, EntryBuilder, EntryPayload, Erase, FORMAT_NEWEST, Init, RaiseFormat, Reply,
+        Revoke, Shard, ShardOptions, Unregister,
+        fs::{Files, sim::SimFiles},
+        log::{Log, Record, WriterMode},
+    },
 };
 
 pub(crate) use self::frames::Connection;

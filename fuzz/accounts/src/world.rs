@@ -12,7 +12,10 @@ use switchboard_core::{
     runtime::{Call, ContentCall},
     store::Page,
 };
-use switchboard_engine::{Command, DeviceId, Enqueue, MessageKind, Purge, Rules};
+use switchboard_engine::{
+    DeviceId, MessageKind, Rules,
+    internal::{Command, Enqueue, Purge},
+};
 
 use crate::{
     device::{Device, DeviceIndex},

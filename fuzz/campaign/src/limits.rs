@@ -157,4 +157,4 @@ pub(super) const LOG_LINES_PRINTED: usize = 40;
 pub(super) const LATENCY_POINTS_MAX: usize = 100;
 
 const _: () = assert!(LOSS_LENGTH.as_millis() > SEND_TIMEOUT.as_millis());
-const _: () = assert!(DISK_BYTES > switchboard_engine::log::limits::RESERVE_BYTES);
+const _: () = assert!(DISK_BYTES > switchboard_engine::internal::log::limits::RESERVE_BYTES);

@@ -9,8 +9,8 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use bytes::Bytes;
-use switchboard_engine::fs::sim::SimFiles;
-use switchboard_engine::fs::{FileHandle, FileLock, Files, OpenMode};
+use switchboard_engine::internal::fs::sim::SimFiles;
+use switchboard_engine::internal::fs::{FileHandle, FileLock, Files, OpenMode};
 
 const SYNC_MICROS: Range<u64> = 200..2_200;
 /// How often a sync that hangs checks whether it may go on.

@@ -23,7 +23,7 @@ use std::ffi::c_int;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use switchboard_engine::fs::sim::Random;
+use switchboard_engine::internal::fs::sim::Random;
 
 use self::descriptors::Descriptors;
 use self::network::Network;

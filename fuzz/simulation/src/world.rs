@@ -9,7 +9,7 @@ use switchboard_api::v1::compare_replicas_response::Outcome;
 use switchboard_api::v1::register_request::Kind;
 use switchboard_campaign::checks::{Guarantee, RECOVERY_TIMEOUT, SeedJournal, SeedRecord};
 use switchboard_engine::directory::Gateway;
-use switchboard_engine::{Directory, Formats};
+use switchboard_engine::{Directory, internal::Formats};
 use switchboard_sdk::Client;
 use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};

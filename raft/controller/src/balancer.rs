@@ -4,7 +4,7 @@
 //! can move. The target must end clearly emptier than the source was, so each move lowers the higher of
 //! two loads, and planning terminates.
 
-use switchboard_engine::ReplicaMove;
+use switchboard_engine::internal::ReplicaMove;
 use switchboard_raft::NodeId;
 
 use crate::layout::{NodeLoad, ReplicaLayout, ZoneGain};

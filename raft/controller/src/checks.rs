@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use switchboard_engine::ReplicaMove;
+use switchboard_engine::internal::ReplicaMove;
 use switchboard_raft::NodeId;
 
 use crate::{

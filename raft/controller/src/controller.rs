@@ -4,9 +4,9 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::future::{join, join_all};
 use parking_lot::Mutex;
-use switchboard_engine::{
-    ActiveMove, BeginMoves, Command, FormatFeature, MetaState, MoveStep, NodeState,
-    PlacementIntent, ReplicaMove, SetNodeState, SetPlacement,
+use switchboard_engine::internal::{
+    ActiveMove, BeginMoves, Command, MetaState, MoveStep, NodeState, PlacementIntent, ReplicaMove,
+    SetNodeState, SetPlacement,
 };
 use switchboard_raft::{Consistency, Node, NodeId};
 use switchboard_tasks::BackgroundTasks;
@@ -38,8 +38,6 @@ pub struct Controller {
     lock: PlacementLock,
     /// Locked before the meta state is read.
     observer: Mutex<NodeObserver>,
-    /// The intent while the format cannot store it. It ends with this node's leadership.
-    unsaved_intent: Mutex<PlacementIntent>,
 }
 
 impl Controller {
@@ -57,7 +55,6 @@ impl Controller {
             replace_after,
             lock,
             observer: Mutex::default(),
-            unsaved_intent: Mutex::default(),
         })
     }
 
@@ -78,7 +75,9 @@ impl Controller {
             let mut confirmed_at = Instant::now();
             loop {
                 sleep(MOVE_CHECK_INTERVAL).await;
-                if !self.confirm_leadership(&mut confirmed_at).await {
+                if !self.confirm_leadership(&mut confirmed_at).await
+                    || !self.read_meta(MetaState::has_served_format)
+                {
                     continue;
                 }
                 if let Err(error) = self.take_round(&move_tasks).await {
@@ -96,9 +95,6 @@ impl Controller {
         if meta.is_leader() && meta.barrier(Consistency::Lease).await.is_ok() {
             *confirmed_at = Instant::now();
             return true;
-        }
-        if !meta.is_leader() {
-            *self.unsaved_intent.lock() = PlacementIntent::default();
         }
         if !meta.is_leader() || confirmed_at.elapsed() > BRIEF_FAULT_MAX {
             *self.observer.lock() = NodeObserver::default();
@@ -182,39 +178,29 @@ impl Controller {
     pub async fn observe(&self) -> PlacementView {
         let members = self.node.known_nodes();
         let reports = join_all(members.iter().map(|it| self.host.poll_node(it.node_id))).await;
-        let leader = self.node.meta().leader();
         let intent = self.intent();
         let mut observer = self.observer.lock();
         self.read_meta(|meta| {
             for (member, report) in members.iter().zip(reports) {
                 observer.record(meta, member, report, self.node.agreed_outage(member.node_id));
             }
-            observer.build_view(meta, leader, intent, self.replace_after)
+            observer.build_view(meta, intent, self.replace_after)
         })
     }
 
     /// The view by the last poll. `None` if that has missed a member.
     fn latest_view(&self) -> Option<PlacementView> {
-        let leader = self.node.meta().leader();
         let intent = self.intent();
         let observer = self.observer.lock();
         self.read_meta(|meta| {
             let is_complete = observer.has_polled_all(meta);
-            is_complete.then(|| observer.build_view(meta, leader, intent, self.replace_after))
+            is_complete.then(|| observer.build_view(meta, intent, self.replace_after))
         })
     }
 
     #[must_use]
     pub fn intent(&self) -> PlacementIntent {
-        if self.can_save_intent() {
-            self.read_meta(|meta| meta.placement().intent().clone())
-        } else {
-            self.unsaved_intent.lock().clone()
-        }
-    }
-
-    fn can_save_intent(&self) -> bool {
-        self.read_meta(|meta| meta.supports(FormatFeature::Intent))
+        self.read_meta(|meta| meta.placement().intent().clone())
     }
 
     async fn change_intent(
@@ -223,9 +209,7 @@ impl Controller {
     ) -> Result<(), PlacementError> {
         let mut intent = self.intent();
         change(&mut intent);
-        if !self.can_save_intent() {
-            *self.unsaved_intent.lock() = intent;
-        } else if intent != self.intent() {
+        if intent != self.intent() {
             commit(self.node.meta(), vec![Command::SetIntent(intent)]).await?;
         }
         Ok(())

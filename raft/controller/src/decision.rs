@@ -5,7 +5,7 @@ mod tests;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use switchboard_engine::{ActiveMove, MoveStep, PlacementIntent, ReplicaMove};
+use switchboard_engine::internal::{ActiveMove, MoveStep, PlacementIntent, ReplicaMove};
 use switchboard_raft::NodeId;
 
 use crate::{

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use switchboard_engine::{MoveStep, ReplicaMove};
+use switchboard_engine::internal::{MoveStep, ReplicaMove};
 use switchboard_raft::{CatchUpPhase, CatchUpProgress, Group, MembershipError, NodeId};
 use tokio::time::{Instant, sleep};
 

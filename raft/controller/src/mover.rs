@@ -14,8 +14,11 @@ use std::{
 
 use parking_lot::Mutex;
 use switchboard_engine::{
-    ActiveMove, BeginMoves, Command, CommandStatus, EndMove, MoveEnd, MoveStep, NoteMove,
-    ReplicaMove, Reply, limits::STALLED_BYTES_MAX,
+    CommandStatus,
+    internal::{
+        ActiveMove, BeginMoves, Command, EndMove, MoveEnd, MoveStep, NoteMove, ReplicaMove, Reply,
+        limits::STALLED_BYTES_MAX,
+    },
 };
 use switchboard_raft::{Group, NodeId};
 use tokio::time::Instant;
@@ -259,7 +262,7 @@ pub(crate) fn stall_reason(moving: &ActiveMove, report: &MoveStepReport, idle: D
 
 #[cfg(test)]
 mod tests {
-    use switchboard_engine::ReplicaMove;
+    use switchboard_engine::internal::ReplicaMove;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use switchboard_engine::{MetaState, NodeInfo, NodeState, PlacementIntent};
+use switchboard_engine::internal::{MetaState, NodeInfo, NodeState, PlacementIntent};
 use switchboard_raft::NodeId;
 use tokio::time::Instant;
 
@@ -108,17 +108,15 @@ impl NodeObserver {
     pub(crate) fn build_view(
         &self,
         meta: &MetaState,
-        leader: Option<NodeId>,
         intent: PlacementIntent,
         replace_after: Duration,
     ) -> PlacementView {
         let describe = |member| self.describe_node(meta, member, replace_after);
         let nodes = BTreeMap::from_iter(meta.nodes().map(|it| (it.node_id, describe(it))));
-        let leader = leader.and_then(|leader| nodes.get(&leader));
         let shards = (0..meta.shards()).filter_map(|it| Some((it, self.describe_shard(meta, it)?)));
         let mut view = PlacementView {
             version: meta.placement().version(),
-            ignores_sizes: leader.is_some_and(|leader| leader.is_of_old_release),
+            ignores_sizes: false,
             intent,
             nodes,
             shards: shards.collect(),
@@ -158,7 +156,6 @@ impl NodeObserver {
             is_lost: false,
             limits: report.map(|report| report.limits).unwrap_or_default(),
             value_limit: report.and_then(|report| report.value_limit),
-            is_of_old_release: report.is_some_and(|report| report.is_of_old_release),
         }
     }
 

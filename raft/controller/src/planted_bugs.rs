@@ -1,6 +1,6 @@
 //! Bugs that the simulation plants in this crate, to prove that it finds them.
 
-use switchboard_engine::planted::PlantedBug;
+use switchboard_engine::internal::planted::PlantedBug;
 
 /// A move ends only when every voter knows its result.
 pub const MOVE_WAITS_FOR_ALL_VOTERS: PlantedBug = PlantedBug("move-waits-for-all-voters");

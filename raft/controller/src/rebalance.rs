@@ -5,7 +5,7 @@ mod tests;
 
 use std::{cmp::Ordering, collections::BTreeMap, fmt};
 
-use switchboard_engine::ReplicaMove;
+use switchboard_engine::internal::ReplicaMove;
 use switchboard_raft::NodeId;
 
 use crate::{
@@ -99,7 +99,6 @@ pub fn plan_rebalance(mut view: PlacementView, is_forced: bool) -> RebalancePlan
     if obstacles.is_empty() && split.is_none() {
         remarks.extend(explain_idle_nodes(&end));
     }
-    remarks.extend(explain_old_nodes(&view));
     RebalancePlan { rounds, obstacles, room, remarks, split }
 }
 
@@ -160,19 +159,6 @@ fn explain_idle_nodes(end: &PlacementView) -> Option<String> {
     let nodes = list_ids("node", idle.iter());
     (!idle.is_empty())
         .then(|| format!("a replica on {nodes} would add no room, so none goes there"))
-}
-
-/// The leadership of the meta group can pass to such a node during a rebalance.
-fn explain_old_nodes(view: &PlacementView) -> Option<String> {
-    let old = view.nodes.iter().filter(|(_, node)| node.is_of_old_release);
-    let old = Vec::from_iter(old.map(|(id, _)| id));
-    (!old.is_empty()).then(|| {
-        format!(
-            "if nodes or shards differ in size, first upgrade {}: while release 0.7.0 leads the meta \
-             group, a rebalance counts replicas",
-            list_ids("node", old.iter())
-        )
-    })
 }
 
 fn advise_split(end: &PlacementView, room: Option<&ValueRoom>) -> Option<SplitAdvice> {

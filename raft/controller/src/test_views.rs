@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use switchboard_engine::{ActiveMove, MoveStep, ReplicaMove};
+use switchboard_engine::internal::{ActiveMove, MoveStep, ReplicaMove};
 use switchboard_raft::NodeId;
 
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
-use switchboard_engine::{ActiveMove, PlacementIntent, ReplicaMove};
+use switchboard_engine::internal::{ActiveMove, PlacementIntent, ReplicaMove};
 use switchboard_raft::{NodeId, NodeMemoryLimit};
 
 use crate::{
@@ -58,8 +58,6 @@ pub(crate) struct PlacementNode {
     pub(crate) is_lost: bool,
     pub(crate) limits: ResourceBytes,
     pub(crate) value_limit: Option<NodeMemoryLimit>,
-    /// The node runs release 0.7.0, whose controller counts replicas.
-    pub(crate) is_of_old_release: bool,
 }
 
 impl PlacementNode {
@@ -96,7 +94,7 @@ impl PlacementShard {
 #[derive(Clone, Debug, Default)]
 pub struct PlacementView {
     pub version: u64,
-    /// Plans count replicas, because the controller that would carry them out does.
+    /// Plans only count replicas. Such a plan shows which nodes have too few.
     pub(crate) ignores_sizes: bool,
     pub(crate) intent: PlacementIntent,
     pub(crate) nodes: BTreeMap<NodeId, PlacementNode>,

@@ -21,9 +21,12 @@
 use std::{collections::HashMap, sync::Arc};
 
 use switchboard_engine::{
-    CompactionSchedule, FormatFeature, GroupId, LogId, META_GROUP,
-    limits::UPKEEP_INTERVAL,
-    log::{Log, SpaceLevel},
+    GroupId, LogId,
+    internal::{
+        CompactionSchedule, META_GROUP, MetaState,
+        limits::UPKEEP_INTERVAL,
+        log::{Log, SpaceLevel},
+    },
 };
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
@@ -293,9 +296,10 @@ impl Compactor {
     }
 }
 
-/// Marks the newest segment, once the cluster's format has that file. Blocks the calling thread.
+/// Marks the newest segment. Until the cluster has risen, a release that lacks this file may still take
+/// the directory back. Blocks the calling thread.
 pub(crate) fn mark_newest_segment(log: &Log, groups: &GroupTable) {
-    if groups.meta().shard().meta(|meta| meta.supports(FormatFeature::NewestMark))
+    if groups.read_meta(MetaState::has_served_format)
         && let Err(error) = log.mark_newest_segment()
     {
         tracing::warn!(%error, "newest segment is not marked yet");

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use switchboard_engine::META_GROUP;
+use switchboard_engine::internal::META_GROUP;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use switchboard_engine::{FormatFeature, NodeState};
+use switchboard_engine::internal::{MetaState, NodeState};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -78,10 +78,9 @@ impl DiskReports {
         }
     }
 
-    /// The nodes to ask: none while the cluster's format has no reports.
+    /// The nodes to ask: none if this disk has no history yet, and the cluster has not risen.
     fn list_peers(&self) -> BTreeSet<NodeId> {
-        let has_format = self.groups.read_meta(|meta| meta.supports(FormatFeature::DiskHistory));
-        if !has_format && !self.history().is_in_use() {
+        if !self.groups.read_meta(MetaState::has_served_format) && !self.history().is_in_use() {
             return BTreeSet::new();
         }
         let mut peers = self.history().take_refused();

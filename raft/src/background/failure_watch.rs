@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use switchboard_engine::log::Log;
-use switchboard_engine::{Formats, META_GROUP, MetaState};
+use switchboard_engine::internal::log::Log;
+use switchboard_engine::internal::{Formats, META_GROUP, MetaState};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -66,7 +66,7 @@ async fn find_failure(log: &Log, groups: &[Arc<Group>], formats: Formats) -> Opt
 
 #[cfg(test)]
 mod tests {
-    use switchboard_engine::fs::sim::SimFiles;
+    use switchboard_engine::internal::fs::sim::SimFiles;
 
     use super::*;
     use crate::limits::SEGMENT_BYTES_MIN;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use switchboard_engine::budget::Urgency;
+use switchboard_engine::internal::budget::Urgency;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 

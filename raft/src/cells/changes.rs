@@ -2,11 +2,10 @@
 
 use std::net::SocketAddr;
 
-use switchboard_engine::codec::ByteReader;
-use switchboard_engine::limits::CELLS_MAX;
-use switchboard_engine::{
-    CellId, CellInfo, CellMap, CellMove, CellPhase, FORMAT_CELLS, FormatFeature, KeyRouting,
-    MetaState, ShardOwner, ShardRange,
+use switchboard_engine::internal::codec::ByteReader;
+use switchboard_engine::internal::limits::CELLS_MAX;
+use switchboard_engine::internal::{
+    CellId, CellInfo, CellMap, CellMove, CellPhase, MetaState, ShardOwner, ShardRange,
 };
 
 use super::map::ReplicatedMap;
@@ -147,12 +146,7 @@ impl<'a> CellEditor<'a> {
             .change(|MapDraft { meta, map, .. }| {
                 if meta.cells().is_none() {
                     is_empty?;
-                    let needs_hash_tags = theirs.key_routing == KeyRouting::HashTag;
-                    if needs_hash_tags && !meta.supports(FormatFeature::HashTags) {
-                        let text = "the cells use hash tags: run `switchboard cluster upgrade` on \
-                                    the new one";
-                        return Err(Refused(text.to_owned()));
-                    }
+                    check_format(meta)?;
                     map.clone_from(theirs);
                     map.own = own;
                     map.phase = CellPhase::Joining;
@@ -265,6 +259,13 @@ pub(super) fn check_serving(map: &CellMap) -> Result<(), CellError> {
     }
 }
 
+fn check_format(meta: &MetaState) -> Result<(), CellError> {
+    if meta.has_served_format() {
+        return Ok(());
+    }
+    Err(CellError::Unavailable("the cluster does not have its storage format yet".to_owned()))
+}
+
 /// Returns the cluster's id.
 fn check_can_become_cell(meta: &MetaState) -> Result<[u8; 16], CellError> {
     if let Some(map) = meta.cells() {
@@ -273,11 +274,7 @@ fn check_can_become_cell(meta: &MetaState) -> Result<[u8; 16], CellError> {
         }
         return Err(Refused(format!("this cluster is already cell {}", map.cell(map.own).name)));
     }
-    if !meta.supports(FormatFeature::Cells) {
-        return Err(Refused(format!(
-            "a cell needs format {FORMAT_CELLS}: run `switchboard cluster upgrade` there"
-        )));
-    }
+    check_format(meta)?;
     let is_unspecified =
         |address: &str| address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_unspecified());
     if let Some(node) = meta.nodes().find(|it| is_unspecified(&it.address)) {

@@ -13,7 +13,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use switchboard_engine::{CellInfo, CellMap};
+use switchboard_engine::internal::{CellInfo, CellMap};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 

@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use switchboard_engine::{CellId, CellMap, CellPhase, Command, SplitCommand};
+use switchboard_engine::internal::{CellId, CellMap, CellPhase, Command, SplitCommand};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;

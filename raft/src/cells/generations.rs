@@ -1,7 +1,10 @@
 //! Raises the generation of a restored cell's groups, whose leaders may be on any of its nodes.
 
 use bytes::Bytes;
-use switchboard_engine::{Command, GroupId, Init};
+use switchboard_engine::{
+    GroupId,
+    internal::{Command, Init},
+};
 
 use crate::cell_client::call_address;
 use crate::cell_protocol::{CellError, CellRequest, decode_ids};

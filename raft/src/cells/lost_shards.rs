@@ -13,11 +13,14 @@ use std::sync::Arc;
 
 use futures::future::try_join_all;
 use openraft::Membership;
-use switchboard_engine::limits::GENERATION_MAX;
-use switchboard_engine::log::Record;
+use switchboard_engine::internal::limits::GENERATION_MAX;
+use switchboard_engine::internal::log::Record;
 use switchboard_engine::{
-    CellInfo, CellMap, ClusterInfo, Command, EntryPayload, FormatFeature, GroupId, InitCluster,
-    LogId, Position, RaiseFormat, ShardRange,
+    GroupId, LogId,
+    internal::{
+        CellInfo, CellMap, ClusterInfo, Command, EntryPayload, InitCluster, Position, RaiseFormat,
+        ShardRange,
+    },
 };
 
 use super::changes::{check_settled, next_group};
@@ -163,10 +166,7 @@ impl<'a> LostShards<'a> {
         };
         let mut voters = BTreeSet::from([self.local.id()]);
         let (format, ranked) = self.groups.read_meta(|meta| (meta.format(), rank_nodes(meta)));
-        let mut others = Vec::new();
-        if FormatFeature::CellRemoval.is_in(format) {
-            others.extend(ranked.into_iter().filter(|node| *node != self.local.id()));
-        }
+        let others = Vec::from_iter(ranked.into_iter().filter(|node| *node != self.local.id()));
         // An empty request shows which nodes answer.
         let answers = join_all(others.iter().map(|node| self.request_replicas(*node, &[]))).await;
         let working = others.iter().zip(answers).filter(|(_, answer)| answer.is_ok());

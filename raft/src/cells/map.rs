@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use switchboard_engine::{
-    CellCommand, CellMap, Command, CommandStatus, FORMAT_CELL_REMOVAL, FormatFeature, Reply,
+    CommandStatus,
+    internal::{CellCommand, CellMap, Command, Reply},
 };
 
 use super::rules::MapDraft;
@@ -56,9 +57,6 @@ impl ReplicatedMap {
                 let map = meta.cells().cloned().unwrap_or_default();
                 let mut draft = MapDraft { meta, map, nodes: Vec::new() };
                 change(&mut draft)?;
-                if !meta.supports(FormatFeature::CellRemoval) && !draft.map.removed().is_empty() {
-                    return Err(format_too_old(&draft.map.cell(draft.map.own).name));
-                }
                 if draft.map.is_active() {
                     draft.describe_own_cell();
                 }
@@ -90,11 +88,4 @@ impl ReplicatedMap {
             }
         })
     }
-}
-
-pub(super) fn format_too_old(cell: &str) -> CellError {
-    CellError::Refused(format!(
-        "cell {cell} needs format {FORMAT_CELL_REMOVAL} to record a removed cell: run \
-         `switchboard cluster upgrade` there"
-    ))
 }

@@ -3,7 +3,10 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::BoxFuture;
-use switchboard_engine::{CellInfo, Command, CommandStatus, FormatFeature, MarkId};
+use switchboard_engine::{
+    CommandStatus,
+    internal::{CellInfo, Command, MarkId},
+};
 use tokio::sync::Mutex;
 
 use crate::{
@@ -23,16 +26,10 @@ pub(super) async fn ask_deciding_cell(
 ) -> Result<Bytes, CellError> {
     // A removal is permanent, and its repeats need its list of lost shards, which no mark has.
     if request_id != 0 && !matches!(change, CellChange::Remove { .. }) {
-        let request = CellRequest::MarkedChange(change.clone(), shards, request_id);
-        match client.call(cell, &request, CELL_CHANGE_WAIT_MAX).await {
-            Ok(answer) => {
-                let context = format!("cell {} answers", cell.name);
-                return decode_response(&answer).map_err(|error| error.with_context(context));
-            }
-            // The cell runs release 0.7.0.
-            Err(CellError::Refused(_)) => {}
-            Err(error) => return Err(error),
-        }
+        let request = CellRequest::MarkedChange(change, shards, request_id);
+        let answer = client.call(cell, &request, CELL_CHANGE_WAIT_MAX).await?;
+        let context = format!("cell {} answers", cell.name);
+        return decode_response(&answer).map_err(|error| error.with_context(context));
     }
     client.call(cell, &CellRequest::Change(change, shards), CELL_CHANGE_WAIT_MAX).await
 }
@@ -67,10 +64,9 @@ impl MarkedChanges {
             Err(CellError::Refused(_)) => CommandStatus::Invalid,
             Err(CellError::Unavailable(_)) => return outcome,
         };
-        if meta.shard().meta(|state| state.supports(FormatFeature::CallMarks)) {
-            let proposed = meta.propose(vec![Command::Tick.answered_with(id, status)]);
-            proposed.map_err(CellError::unavailable)?.await.map_err(CellError::unavailable)?;
-        }
+
+        let proposed = meta.propose(vec![Command::Tick.answered_with(id, status)]);
+        proposed.map_err(CellError::unavailable)?.await.map_err(CellError::unavailable)?;
         Ok(encode_response(&outcome))
     }
 }

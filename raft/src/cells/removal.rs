@@ -6,12 +6,12 @@
 //! 3. So their maps have the last owners that will ever count. The heir takes the shards that these
 //!    leave with a removed cell, and starts them empty.
 
-use switchboard_engine::{CellId, CellInfo, CellMap, CellPhase};
+use switchboard_engine::internal::{CellId, CellInfo, CellMap, CellPhase};
 use tokio::time::{Instant, sleep};
 
 use super::changes::{check_serving, find_cell, list_shards_at};
 use super::lost_shards::{LostShards, end_orphaned_arrival};
-use super::map::{ReplicatedMap, format_too_old};
+use super::map::ReplicatedMap;
 use super::reports::CellReporter;
 use super::rules::speaks_for_its_cell;
 use crate::cell_client::CellClient;
@@ -93,7 +93,11 @@ impl<'a> CellRemoval<'a> {
             });
             match answer {
                 _ if map.cell(id).is_removed => {}
-                Ok(report) if !report.knows_removal => return Err(format_too_old(name)),
+                Ok(report) if !report.knows_removal => {
+                    return Err(Refused(format!(
+                        "cell {name} cannot record a removed cell in its old storage format: upgrade it first"
+                    )));
+                }
                 Ok(report) if is_named => {
                     check_empty(&report.map)?;
                     running.push(map.cell(id).clone());

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use switchboard_engine::{CellCommand, CellInfo, CellMap, CellPhase, Command, FormatFeature};
+use switchboard_engine::internal::{CellCommand, CellInfo, CellMap, CellPhase, Command};
 
 use super::map::ReplicatedMap;
 use super::rules::{list_addresses, speaks_for_its_cell};
@@ -125,10 +125,9 @@ impl CellReporter {
         let map = self.map.get()?;
         let gateways = self.groups.read_meta(|meta| meta.own_gateways());
         let arrival = if needs_stage(&map) { map.arrival.clone() } else { None };
-        let mut report = CellReport { map, gateways, ..CellReport::default() };
+        let mut report = CellReport { map, gateways, knows_removal: true, ..CellReport::default() };
         self.groups.read_meta(|meta| {
             report.is_waiting = self.groups.is_waiting_for_cells(meta);
-            report.knows_removal = meta.supports(FormatFeature::CellRemoval);
             if report.map.phase == CellPhase::Restored {
                 report.map.cells[usize::from(report.map.own)].addresses = list_addresses(meta);
             }

@@ -6,7 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use switchboard_engine::{CellId, CellInfo, CellMap, CellPhase, Command, ShardRange, SplitCommand};
+use switchboard_engine::internal::{
+    CellId, CellInfo, CellMap, CellPhase, Command, ShardRange, SplitCommand,
+};
 
 use super::changes::check_serving;
 use super::generations;
@@ -270,7 +272,7 @@ fn catch_up(
 
 #[cfg(test)]
 mod tests {
-    use switchboard_engine::{MetaState, ShardOwner};
+    use switchboard_engine::internal::{MetaState, ShardOwner};
 
     use super::*;
 

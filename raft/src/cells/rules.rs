@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use switchboard_engine::{
+use switchboard_engine::internal::{
     CellId, CellInfo, CellMap, CellMove, CellPhase, MetaState, NodeState, Position, ShardRange,
 };
 
@@ -287,7 +287,7 @@ pub(super) fn rank_nodes(meta: &MetaState) -> Vec<NodeId> {
 
 #[cfg(test)]
 mod tests {
-    use switchboard_engine::ShardOwner;
+    use switchboard_engine::internal::ShardOwner;
 
     use super::*;
 

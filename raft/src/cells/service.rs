@@ -7,8 +7,8 @@ use std::sync::{
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use switchboard_engine::{
-    CellId, CellMap, CellPhase, FormatFeature, META_GROUP, ShardRange,
+use switchboard_engine::internal::{
+    CellId, CellMap, CellPhase, META_GROUP, ShardRange,
     limits::{ADDRESS_BYTES_MAX, CELLS_MAX, NAME_BYTES_MAX},
 };
 use tokio::sync::Mutex;
@@ -17,7 +17,7 @@ use super::{
     changes::{CellEditor, check_serving, find_cell},
     generations,
     lost_shards::LostShards,
-    map::{ReplicatedMap, format_too_old},
+    map::ReplicatedMap,
     marked_changes::{MarkedChanges, ask_deciding_cell, compute_mark_id},
     removal::{CellRemoval, find_heir},
     reports::CellReporter,
@@ -111,13 +111,6 @@ impl CellService {
                         if map.phase == CellPhase::Removed && names.iter().all(|it| it == own) =>
                     {
                         return Ok(Vec::new());
-                    }
-                    CellChange::Remove { .. }
-                        if !self
-                            .groups
-                            .read_meta(|meta| meta.supports(FormatFeature::CellRemoval)) =>
-                    {
-                        return Err(format_too_old(own));
                     }
                     _ => {}
                 }

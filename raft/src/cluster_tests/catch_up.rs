@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use switchboard_engine::{CheckpointError, META_GROUP};
+use switchboard_engine::{CheckpointError, internal::META_GROUP};
 use tokio::time::sleep;
 
 use super::network::TestNetwork;

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::raft::VoteRequest;
-use switchboard_engine::command::{
+use switchboard_engine::internal::{
     BeginMoves, EndMove, MoveEnd, ReadmitNode, ReplicaMove, SetNode,
 };
 use switchboard_engine::{
-    Command, CommandStatus, GroupId, META_GROUP, Placement, Reply, group_of_shard,
+    CommandStatus, GroupId,
+    internal::{Command, META_GROUP, Placement, Reply, group_of_shard},
 };
 use tokio::time::{sleep, timeout};
 

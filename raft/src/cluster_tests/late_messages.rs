@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use openraft::raft::AppendEntriesRequest;
-use switchboard_engine::log::Record;
-use switchboard_engine::{LogId, META_GROUP};
+use switchboard_engine::internal::log::Record;
+use switchboard_engine::{LogId, internal::META_GROUP};
 use tokio::time::{sleep, timeout};
 
 use super::{LocalCluster, set_node_command, wait_until};

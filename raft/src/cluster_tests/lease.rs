@@ -1,7 +1,7 @@
 //! Reads under a leader's lease.
 
 use futures::FutureExt as _;
-use switchboard_engine::META_GROUP;
+use switchboard_engine::internal::META_GROUP;
 
 use super::{LocalCluster, wait_until};
 use crate::group::Group;

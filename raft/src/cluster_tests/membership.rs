@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use switchboard_engine::command::{
+use switchboard_engine::internal::{
     BeginMoves, EndMove, MoveEnd, NoteMove, ReplicaMove, SetNode, SetPlacement,
 };
 use switchboard_engine::{
-    Command, CommandStatus, GroupId, META_GROUP, MetaState, MoveStep, Reply, group_of_shard,
+    CommandStatus, GroupId,
+    internal::{Command, META_GROUP, MetaState, MoveStep, Reply, group_of_shard},
 };
 use tokio::time::{sleep, timeout};
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use switchboard_engine::fs::sim::SimFiles;
-use switchboard_engine::log::{Log, LogStep, WriterMode};
+use switchboard_engine::internal::fs::sim::SimFiles;
+use switchboard_engine::internal::log::{Log, LogStep, WriterMode};
 use switchboard_engine::{Clock, GroupId, SystemClock};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};

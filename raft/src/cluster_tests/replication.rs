@@ -5,8 +5,11 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::raft::AppendEntriesRequest;
-use switchboard_engine::log::SpaceLevel;
-use switchboard_engine::{LogId, META_GROUP, NodeInfo};
+use switchboard_engine::internal::log::SpaceLevel;
+use switchboard_engine::{
+    LogId,
+    internal::{META_GROUP, NodeInfo},
+};
 use tokio::task::coop::{consume_budget, has_budget_remaining};
 use tokio::time::{sleep, timeout};
 

@@ -9,8 +9,11 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures::FutureExt as _;
 use parking_lot::Mutex;
-use switchboard_engine::steps::{StepHalt, StepValues};
-use switchboard_engine::{Command, Expiry, Position, ValueKey, ValueOperation, WriteValue};
+use switchboard_engine::internal::steps::{StepHalt, StepValues};
+use switchboard_engine::{
+    Expiry,
+    internal::{Command, Position, ValueKey, ValueOperation, WriteValue},
+};
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use switchboard_engine::DecodeError;
-use switchboard_engine::codec::{ByteReader, put_count};
-use switchboard_engine::fs::{Files, read_whole, write_atomic};
-use switchboard_engine::log::{FileError, LogOpenError};
+use switchboard_engine::internal::codec::{ByteReader, put_count};
+use switchboard_engine::internal::fs::{Files, read_whole, write_atomic};
+use switchboard_engine::{FileError, LogOpenError};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{DiskMark, NodeRuns};
@@ -85,7 +85,7 @@ pub(super) fn fault(action: &'static str, dir: &Path, error: io::Error) -> LogOp
 
 #[cfg(test)]
 mod tests {
-    use switchboard_engine::fs::sim::SimFiles;
+    use switchboard_engine::internal::fs::sim::SimFiles;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 //! `docs/file-format.md` has the byte table.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use switchboard_engine::codec::{ByteReader, put_count};
+use switchboard_engine::internal::codec::{ByteReader, put_count};
 use switchboard_engine::{DecodeError, GroupId};
 
 use super::{DiskMark, NodeRuns};

@@ -9,8 +9,11 @@ use std::{
 use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
 use switchboard_engine::{
-    Shard, Value,
-    steps::{OriginId, StepHalt, StepValues},
+    Value,
+    internal::{
+        Shard,
+        steps::{OriginId, StepHalt, StepValues},
+    },
 };
 use tokio::{sync::oneshot, time::Instant};
 use xxhash_rust::xxh3::xxh3_64;

@@ -16,7 +16,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use switchboard_engine::{
+use switchboard_engine::internal::{
     Shard,
     steps::{NewStoredReplies, OriginId, find_stored_replies},
 };

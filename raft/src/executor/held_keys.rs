@@ -12,7 +12,7 @@ use std::{
 
 use futures::FutureExt as _;
 use parking_lot::Mutex;
-use switchboard_engine::{Command, ValueKey, ValueOperation, WriteValue};
+use switchboard_engine::internal::{Command, ValueKey, ValueOperation, WriteValue};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use xxhash_rust::xxh3::xxh3_64;
 

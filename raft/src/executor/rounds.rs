@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use switchboard_engine::{
+use switchboard_engine::internal::{
     Command,
     steps::{OriginId, PendingEffects, PendingRounds, StepContext},
 };

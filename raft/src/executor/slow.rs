@@ -19,7 +19,7 @@ use futures::{
     FutureExt as _,
     future::{BoxFuture, MaybeDone, maybe_done},
 };
-use switchboard_engine::{
+use switchboard_engine::internal::{
     Shard, ValueKey,
     steps::{PendingEffects, PendingRounds, StepContext, StepHalt, StepValues},
 };

@@ -16,10 +16,13 @@ use std::{collections::BTreeMap, ops::Range};
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use switchboard_engine::{
-    DecodeError, Shard,
-    codec::{ByteReader, put_varint},
-    limits::ORIGIN_REPLIES_BYTES_MAX,
-    steps::{NewStoredReplies, OriginId, find_stored_replies},
+    DecodeError,
+    internal::{
+        Shard,
+        codec::{ByteReader, put_varint},
+        limits::ORIGIN_REPLIES_BYTES_MAX,
+        steps::{NewStoredReplies, OriginId, find_stored_replies},
+    },
 };
 
 use crate::limits::REPLY_RUN_BYTES;

@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures::FutureExt as _;
-use switchboard_engine::{Command, Reply, steps::OriginId};
+use switchboard_engine::internal::{Command, Reply, steps::OriginId};
 use tokio::{
     sync::{mpsc, oneshot},
     time::Instant,

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use switchboard_engine::{Command, budget::Urgency};
+use switchboard_engine::internal::{Command, budget::Urgency};
+use tokio::runtime::Handle;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
@@ -11,6 +12,12 @@ use super::Group;
 
 /// Background work.
 impl Group {
+    /// The runtime that applies the replica's entries.
+    #[must_use]
+    pub fn runtime(&self) -> &Handle {
+        &self.runtime
+    }
+
     /// Commits commands that count for `pieces` of work, and then pauses. Returns false on failure.
     pub(crate) async fn propose_pieces(&self, commands: Vec<Command>, pieces: u32) -> bool {
         let began_at = Instant::now();

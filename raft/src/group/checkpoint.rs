@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use openraft::RaftMetrics;
 use openraft::async_runtime::WatchReceiver;
-use switchboard_engine::log::{Record, SpaceLevel};
-use switchboard_engine::{CheckpointError, HandOverPhase, LogId};
+use switchboard_engine::internal::log::{Record, SpaceLevel};
+use switchboard_engine::{CheckpointError, LogId, internal::HandOverPhase};
 use tokio::time::{Instant, sleep};
 
 use super::Group;

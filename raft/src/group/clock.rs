@@ -1,6 +1,6 @@
 //! The log time and the date of a group, and the ticks that make its data expire.
 
-use switchboard_engine::Command;
+use switchboard_engine::internal::Command;
 
 use super::Group;
 use crate::time::{log_time::LogTime, to_unix_us};

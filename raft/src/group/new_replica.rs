@@ -25,8 +25,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
 use switchboard_engine::GroupId;
-use switchboard_engine::fs::{Files, write_atomic};
-use switchboard_engine::owner::NEW_REPLICAS_DIR;
+use switchboard_engine::internal::fs::{Files, write_atomic};
+use switchboard_engine::internal::owner::NEW_REPLICAS_DIR;
 
 use crate::openraft::convert::to_engine;
 use crate::openraft::types::{TypeConfig, vote_parts};
@@ -134,7 +134,7 @@ impl NewReplicaMark {
 
 #[cfg(test)]
 mod tests {
-    use switchboard_engine::fs::sim::SimFiles;
+    use switchboard_engine::internal::fs::sim::SimFiles;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use switchboard_engine::Command;
+use switchboard_engine::internal::Command;
 
 use super::Group;
 use crate::admission::may_use_reserve;
@@ -29,7 +29,7 @@ impl Group {
     /// share the entry and the sync of a later proposal.
     pub fn propose_within(
         &self,
-        mut commands: Vec<Command>,
+        commands: Vec<Command>,
         wait_max: Duration,
     ) -> Result<PendingReplies, Overloaded> {
         if self.is_withdrawn() {
@@ -46,7 +46,6 @@ impl Group {
         if self.executor.would_disturb(&commands) {
             return Err(self.proposer.overload_error(QueueUsage::default()));
         }
-        self.log_time().convert_expiries(&mut commands);
         self.proposer.propose_within(commands, wait_max.min(DEFERRED_WAIT_MAX))
     }
 

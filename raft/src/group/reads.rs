@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use openraft::{ServerState, async_runtime::WatchReceiver};
-use switchboard_engine::{HandOverPhase, LogId, ValueKey};
+use switchboard_engine::{
+    LogId,
+    internal::{HandOverPhase, ValueKey},
+};
 use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
 

@@ -6,7 +6,7 @@ use futures::{FutureExt, future::BoxFuture};
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 use openraft::storage::Snapshot;
-use switchboard_engine::{LogId, META_GROUP};
+use switchboard_engine::{LogId, internal::META_GROUP};
 use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 

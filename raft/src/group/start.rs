@@ -9,8 +9,11 @@ use futures::{FutureExt, future::BoxFuture};
 use openraft::Raft;
 use openraft::async_runtime::WatchReceiver;
 use parking_lot::Mutex;
-use switchboard_engine::log::Log;
-use switchboard_engine::{GroupId, META_GROUP, Shard};
+use switchboard_engine::internal::log::Log;
+use switchboard_engine::{
+    GroupId,
+    internal::{META_GROUP, Shard},
+};
 use switchboard_tasks::BackgroundTasks;
 use tokio::runtime::Handle;
 use tokio::sync::watch;

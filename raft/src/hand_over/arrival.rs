@@ -8,8 +8,11 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use openraft::Membership;
-use switchboard_engine::codec::ByteReader;
-use switchboard_engine::{CellMove, EntryPayload, FormatFeature, GroupId, LogId, MetaState, Shard};
+use switchboard_engine::internal::codec::ByteReader;
+use switchboard_engine::{
+    GroupId, LogId,
+    internal::{CellMove, EntryPayload, MetaState, Shard, replayed::FORMAT_DATES},
+};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -106,7 +109,8 @@ impl<'a> ShardArrival<'a> {
         let log = self.local.log().clone();
         let target = copy.clone();
         tasks::run_or_panic(move || copy::begin_log(&log, &target)).await?;
-        if is_copying(&copy) && copy.supports(FormatFeature::Dates) {
+        // The other cell may run the release before, in any format.
+        if is_copying(&copy) && copy.format() >= FORMAT_DATES {
             // The clocks of the two cells may differ, so only this tells how long the move takes.
             let log_time_ms = self.read(CopyPart::Time).await?.u64()?;
             installer.clocks().observe_arrival(self.successor, log_time_ms);

@@ -5,11 +5,14 @@ use std::sync::Arc;
 
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt, future::BoxFuture};
-use switchboard_engine::budget::{Urgency, pause_if_due};
-use switchboard_engine::log::{AppendError, Log, ReadError, Record};
+use switchboard_engine::internal::budget::{Urgency, pause_if_due};
 use switchboard_engine::{
-    ApplyError, Command, DecodeError, EntryPayload, EntryReader, GroupId, HandOverPhase,
-    ImportError, LogId, Position, Shard, ShardRange,
+    AppendError, ReadError,
+    internal::log::{Log, Record},
+};
+use switchboard_engine::{
+    ApplyError, DecodeError, GroupId, ImportError, LogId,
+    internal::{Command, EntryPayload, EntryReader, HandOverPhase, Position, Shard, ShardRange},
 };
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};

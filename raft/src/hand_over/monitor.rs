@@ -4,7 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use switchboard_engine::{GroupId, HandOverPhase, META_GROUP, ShardRange, log::SpaceLevel};
+use switchboard_engine::{
+    GroupId,
+    internal::{HandOverPhase, META_GROUP, ShardRange, log::SpaceLevel},
+};
 use tokio::time::timeout;
 
 use crate::NodeId;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use switchboard_engine::{
+use switchboard_engine::internal::{
     Command, HandOver, HandOverCommand, HandOverPhase, KeyRouting, META_GROUP, MetaState,
     ShardRange, SplitCommand,
 };

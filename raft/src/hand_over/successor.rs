@@ -10,9 +10,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use switchboard_engine::budget::{Urgency, pause_if_due};
-use switchboard_engine::log::Log;
-use switchboard_engine::{GroupId, HandOverPhase, LogId, Shard};
+use switchboard_engine::internal::budget::{Urgency, pause_if_due};
+use switchboard_engine::internal::log::Log;
+use switchboard_engine::{
+    GroupId, LogId,
+    internal::{HandOverPhase, Shard},
+};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 

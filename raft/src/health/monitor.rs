@@ -11,7 +11,7 @@ use futures::{
     future::BoxFuture,
     stream::{FuturesUnordered, StreamExt},
 };
-use switchboard_engine::log::{SpaceLevel, WriteProgress};
+use switchboard_engine::internal::log::{SpaceLevel, WriteProgress};
 use tokio::time::{MissedTickBehavior, timeout};
 use tokio_util::sync::CancellationToken;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use switchboard_engine::codec::{ByteReader, put_count};
+use switchboard_engine::internal::codec::{ByteReader, put_count};
 use switchboard_engine::{DecodeError, GroupId};
 
 use crate::NodeId;
@@ -29,7 +29,7 @@ pub(super) struct HealthReport {
     /// The peers that have not answered for a while.
     pub(super) silent: Vec<NodeId>,
     pub(super) replicas: BTreeMap<GroupId, ReplicaReport>,
-    /// A sync has hung, now or a moment ago. Release 0.6.0 reports neither this nor `outages`.
+    /// A sync has hung, now or a moment ago.
     pub(super) is_disk_stalled: bool,
     /// For how long each peer has been silent, or its disk stalled.
     pub(super) outages: BTreeMap<NodeId, Duration>,

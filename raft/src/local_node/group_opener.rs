@@ -4,7 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::future::BoxFuture;
-use switchboard_engine::{GroupId, META_GROUP, Shard};
+use switchboard_engine::{
+    GroupId,
+    internal::{META_GROUP, Shard},
+};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 

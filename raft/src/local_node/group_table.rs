@@ -5,7 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::RwLock;
-use switchboard_engine::{FormatFeature, GroupId, META_GROUP, MetaState, NodeInfo};
+use switchboard_engine::{
+    GroupId,
+    internal::{META_GROUP, MetaState, NodeInfo},
+};
 
 use crate::group::Group;
 use crate::shard_of::shard_of;
@@ -79,7 +82,6 @@ impl GroupTable {
     /// Whether look-ups by shard find nothing, because the other cells have to be asked first.
     pub(crate) fn is_waiting_for_cells(&self, meta: &MetaState) -> bool {
         !self.is_confirmed()
-            && meta.supports(FormatFeature::CellRemoval)
             && meta.cells().is_some_and(|map| map.is_active() && map.others().next().is_some())
     }
 

@@ -7,9 +7,9 @@
 
 use std::io;
 
-use switchboard_engine::fs::{read_whole, write_atomic};
-use switchboard_engine::log::{FileError, LogOpenError};
-use switchboard_engine::owner::IMPORT_FILE;
+use switchboard_engine::internal::fs::{read_whole, write_atomic};
+use switchboard_engine::internal::owner::IMPORT_FILE;
+use switchboard_engine::{FileError, LogOpenError};
 
 use super::NodeOptions;
 use crate::NodeId;

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
-use switchboard_engine::owner::{DirectoryKind, open_node_log};
-use switchboard_engine::{CompactionSchedule, META_GROUP, hold_data_dir};
+use switchboard_engine::internal::owner::{DirectoryKind, open_node_log};
+use switchboard_engine::internal::{CompactionSchedule, META_GROUP, hold_data_dir};
 use switchboard_tasks::BackgroundTasks;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};

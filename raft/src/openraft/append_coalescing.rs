@@ -18,7 +18,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use futures::stream::Stream;
-use switchboard_engine::{GroupId, META_GROUP};
+use switchboard_engine::{GroupId, internal::META_GROUP};
 use tokio::time::{Instant, Sleep};
 
 use crate::limits::COMMIT_NOTICE_WAIT;
@@ -93,7 +93,7 @@ mod tests {
 
     use super::*;
 
-    const SHARD_GROUP: GroupId = switchboard_engine::group_of_shard(0);
+    const SHARD_GROUP: GroupId = switchboard_engine::internal::group_of_shard(0);
 
     #[derive(Debug, PartialEq, Eq)]
     enum TestAppend {

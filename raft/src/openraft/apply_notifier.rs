@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use switchboard_engine::{Command, EntryPayload, EntryReader, LogId, Reply};
+use switchboard_engine::{
+    LogId,
+    internal::{Command, EntryPayload, EntryReader, Reply},
+};
 use tokio::sync::{broadcast, watch};
 
 use super::types::Replies;
@@ -111,7 +114,7 @@ impl ApplyNotifier {
 mod tests {
     use std::{thread, time::Duration};
 
-    use switchboard_engine::{EntryBuilder, ManualClock};
+    use switchboard_engine::{ManualClock, internal::EntryBuilder};
 
     use super::*;
     use crate::time::clocks::ClusterClocks;

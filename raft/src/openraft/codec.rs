@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use switchboard_engine::DecodeError;
-use switchboard_engine::codec::ByteReader;
+use switchboard_engine::internal::codec::ByteReader;
 
 use super::types::{RaftMembership, RaftVote, vote_parts};
 use crate::NodeId;

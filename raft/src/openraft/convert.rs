@@ -1,7 +1,7 @@
 //! Conversions between openraft's types and the engine's.
 
 use bytes::Bytes;
-use switchboard_engine::{EntryPayload as EnginePayload, LogId};
+use switchboard_engine::{LogId, internal::EntryPayload as EnginePayload};
 
 use super::codec::{RaftCodecError, decode_membership, encode_membership};
 use super::types::{

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader};
 use openraft::raft::ClientWriteResult;
-use switchboard_engine::{FormatFeature, LogId, Shard, log::Log};
+use switchboard_engine::{
+    LogId,
+    internal::{Shard, log::Log},
+};
 use tokio::sync::{Mutex, oneshot, watch};
 
 use super::GroupRaft;
@@ -38,8 +41,7 @@ impl EntrySink for RaftEntrySink {
 
     async fn submit(&self, entry: Bytes, on_outcome: OutcomeCallback) -> CommitFuture {
         let _gate = self.gate.lock().await;
-        let may_pace = self.shard.supports(FormatFeature::Steps);
-        let entry = if may_pace { self.shard.pace_expiry(entry) } else { entry };
+        let entry = self.shard.pace_expiry(entry);
         let (sender, committed) = oneshot::channel();
         let on_result = Box::new(|result| on_outcome(to_outcome(result)));
         let responder = EntryResponder { committed: Some(sender), on_result };

@@ -3,7 +3,7 @@
 use std::ops::{Add, AddAssign, Sub, SubAssign};
 use std::time::Duration;
 
-use switchboard_engine::suspended_time;
+use switchboard_engine::internal::suspended_time;
 use tokio::time::Instant;
 
 /// Tokio's clock, plus the time for which the machine has been suspended. So a leader that wakes up

@@ -32,8 +32,8 @@ use openraft::{
 };
 use parking_lot::Mutex;
 use switchboard_engine::{
-    GroupId, LogId,
-    log::{AppendCallback, AppendError, Log, PinnedEntry, Record},
+    AppendError, GroupId, LogId,
+    internal::log::{AppendCallback, Log, PinnedEntry, Record},
 };
 use tokio::{sync::oneshot, time::Instant};
 use tokio_util::task::task_tracker::TaskTrackerToken;

@@ -19,9 +19,9 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{ErrorSubject, ErrorVerb, OptionalSend, ToStorageResult};
-use switchboard_engine::budget::Urgency;
-use switchboard_engine::fs::{lacks_descriptors, lacks_space};
-use switchboard_engine::{GroupId, Shard};
+use switchboard_engine::internal::budget::Urgency;
+use switchboard_engine::internal::fs::{lacks_descriptors, lacks_space};
+use switchboard_engine::{GroupId, internal::Shard};
 use tokio::time::{sleep, timeout};
 
 use super::append_coalescing::{AppendMessage, CoalescedAppends};

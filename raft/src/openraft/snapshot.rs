@@ -26,9 +26,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
-use switchboard_engine::budget::{BackgroundBudget, Urgency};
-use switchboard_engine::fs::{Files, OpenMode};
-use switchboard_engine::{ExportError, ExportHeader, GroupId, LogId, Shard};
+use switchboard_engine::internal::budget::{BackgroundBudget, Urgency};
+use switchboard_engine::internal::fs::{Files, OpenMode};
+use switchboard_engine::{
+    ExportError, GroupId, LogId,
+    internal::{ExportHeader, Shard},
+};
 use tokio_util::task::TaskTracker;
 
 pub(crate) use self::file::FileProgress;

@@ -17,8 +17,11 @@ use futures::stream::Stream;
 use openraft::entry::RaftEntry as _;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{OptionalSend, Snapshot};
-use switchboard_engine::fs::{lacks_descriptors, lacks_space};
-use switchboard_engine::{CheckpointError, EntryPayload, EntryReader, ImportError, Shard};
+use switchboard_engine::internal::fs::{lacks_descriptors, lacks_space};
+use switchboard_engine::{
+    CheckpointError, ImportError,
+    internal::{EntryPayload, EntryReader, Shard},
+};
 use tokio::time::{Instant, sleep};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
@@ -219,7 +222,7 @@ fn is_disk_full(error: &io::Error) -> bool {
 fn replace_stamp(stamp_ms: u64, payload: EntryPayload) -> EntryPayload {
     let EntryPayload::Commands(bytes) = &payload else { return payload };
     let Ok(reader) = EntryReader::new(bytes.clone()) else { return payload };
-    let mut builder = switchboard_engine::EntryBuilder::new(stamp_ms);
+    let mut builder = switchboard_engine::internal::EntryBuilder::new(stamp_ms);
     for decoded in reader.into_iter().map_while(Result::ok) {
         // All commands were in one entry before, so they fit.
         let _ = builder.push(&decoded.command);

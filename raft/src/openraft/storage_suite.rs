@@ -6,9 +6,12 @@ use std::sync::Arc;
 use openraft::storage::{IOFlushed, RaftLogStorage as _};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{ErrorSubject, ErrorVerb, RaftLogReader as _, StorageError, ToStorageResult};
-use switchboard_engine::fs::sim::SimFiles;
-use switchboard_engine::log::{Log, LogOptions};
-use switchboard_engine::{EntryPayload, LogId, ManualClock, Shard, ShardOptions};
+use switchboard_engine::internal::fs::sim::SimFiles;
+use switchboard_engine::{
+    LogId, ManualClock,
+    internal::{EntryPayload, Shard, ShardOptions},
+};
+use switchboard_engine::{LogOptions, internal::log::Log};
 
 use super::apply_notifier::ApplyNotifier;
 use super::convert::entry_to_raft;

@@ -15,7 +15,7 @@ use openraft::impls::{self, leader_id_std};
 use openraft::raft::responder::Responder;
 use openraft::vote::RaftLeaderId;
 use openraft::{OptionalSend, RaftTypeConfig};
-use switchboard_engine::Reply;
+use switchboard_engine::internal::Reply;
 use tokio::sync::oneshot;
 
 use super::runtime::RaftRuntime;

@@ -29,7 +29,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 use openraft::raft::{
     AppendEntriesRequest, TransferLeaderError, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
-use switchboard_engine::{DecodeError, EntryPayload, LogId, codec::ByteReader};
+use switchboard_engine::{
+    DecodeError, LogId,
+    internal::{EntryPayload, codec::ByteReader},
+};
 
 use super::{
     convert::{to_engine, to_raft},

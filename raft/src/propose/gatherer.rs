@@ -1,8 +1,8 @@
 //! Lets the writer wait for the callers of the last entry, by the engine's
-//! [rule](switchboard_engine::gather).
+//! [rule](switchboard_engine::internal::gather).
 
 use futures::future::OptionFuture;
-use switchboard_engine::gather::{FinishedCommit, GatherRule, GatherWait};
+use switchboard_engine::internal::gather::{FinishedCommit, GatherRule, GatherWait};
 use tokio::time::{Instant, timeout};
 
 use super::proposer::Proposer;

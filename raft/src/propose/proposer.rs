@@ -17,7 +17,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use switchboard_engine::Command;
+use switchboard_engine::internal::Command;
 use tokio::{
     sync::Notify,
     time::{Instant, timeout, timeout_at},

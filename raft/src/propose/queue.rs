@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use switchboard_engine::{Command, EntryBuilder, PushError, Reply};
+use switchboard_engine::internal::{Command, EntryBuilder, PushError, Reply};
 use tokio::time::Instant;
 
 use super::replies::ReplySlot;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use parking_lot::Mutex;
-use switchboard_engine::Reply;
+use switchboard_engine::internal::Reply;
 use tokio::sync::oneshot;
 
 use crate::error::ProposeError;

@@ -33,8 +33,8 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures::future::OptionFuture;
-use switchboard_engine::EntryBuilder;
-use switchboard_engine::command::ENTRY_HEAD_BYTES;
+use switchboard_engine::internal::EntryBuilder;
+use switchboard_engine::internal::command::ENTRY_HEAD_BYTES;
 use switchboard_tasks::BackgroundTasks;
 use tokio::task::yield_now;
 use tokio::time::timeout;

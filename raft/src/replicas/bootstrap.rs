@@ -19,10 +19,11 @@ use std::{collections::BTreeSet, sync::Arc};
 use futures::future::BoxFuture;
 use openraft::{RaftMetrics, errors::RaftError};
 use switchboard_engine::{
-    Command, FORMAT_OLDEST, GroupId, NodeInfo,
-    command::{Init, InitCluster, RaiseFormat, SetNode, SetPlacement},
-    group_of_shard,
-    owner::STORE_GROUP,
+    GroupId,
+    internal::{
+        Command, FORMAT_OLDEST, Init, InitCluster, NodeInfo, RaiseFormat, SetNode, SetPlacement,
+        group_of_shard, owner::STORE_GROUP,
+    },
 };
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -233,8 +234,7 @@ impl Bootstrap {
             check_shard_count(shards)?;
             let deadline = Instant::now() + BOOTSTRAP_WAIT_MAX;
             self.become_only_voter(self.groups.meta(), deadline).await?;
-            // The other nodes may run an older release, so the cluster starts with the oldest
-            // format.
+            // In the oldest format, no node serves clients. The founding ends by raising it.
             self.init_cluster(shards, FORMAT_OLDEST, &|| Ok(cluster_id)).await?;
             let known = self.groups.known_nodes();
             for NodeInfo { node_id, address, disk_id } in

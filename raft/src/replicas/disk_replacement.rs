@@ -16,8 +16,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use switchboard_engine::command::ReadmitNode;
-use switchboard_engine::{Command, CommandStatus, MetaState, Reply};
+use switchboard_engine::internal::ReadmitNode;
+use switchboard_engine::{
+    CommandStatus,
+    internal::{Command, MetaState, Reply},
+};
 use tokio_util::sync::CancellationToken;
 
 use super::placement::DropCheck;

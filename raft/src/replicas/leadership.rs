@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use switchboard_engine::{GroupId, META_GROUP};
+use switchboard_engine::{GroupId, internal::META_GROUP};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -221,7 +221,7 @@ pub(crate) async fn balance_leaders(
 #[cfg(test)]
 mod tests {
     use switchboard_engine::LogId;
-    use switchboard_engine::fs::sim::Random;
+    use switchboard_engine::internal::fs::sim::Random;
 
     use super::*;
     use crate::propose::proposer::ProposerStats;

@@ -17,9 +17,12 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use switchboard_engine::log::{Log, Record};
-use switchboard_engine::owner::STORE_GROUP;
-use switchboard_engine::{GroupId, META_GROUP, MetaState};
+use switchboard_engine::internal::log::{Log, Record};
+use switchboard_engine::internal::owner::STORE_GROUP;
+use switchboard_engine::{
+    GroupId,
+    internal::{META_GROUP, MetaState},
+};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 

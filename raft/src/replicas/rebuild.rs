@@ -15,7 +15,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use switchboard_engine::{Command, EntryBuilder, GroupId};
+use switchboard_engine::{
+    GroupId,
+    internal::{Command, EntryBuilder},
+};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 

@@ -23,13 +23,15 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use switchboard_engine::backup::BackupReader;
-use switchboard_engine::fs::{Files as _, RealFiles};
-use switchboard_engine::log::LogOptions;
+use switchboard_engine::LogOptions;
+use switchboard_engine::internal::backup::BackupReader;
+use switchboard_engine::internal::fs::{Files as _, RealFiles};
 use switchboard_engine::{
-    AddApiKey, Clock as _, Command, CommandStatus, EntryBuilder, EntryPayload, GroupId, LogId,
-    META_GROUP, MetaState, NodeInfo, NodeState, Reply, SetNode, SetNodeState, SetPlacement, Shard,
-    SystemClock,
+    Clock as _, CommandStatus, GroupId, LogId, SystemClock,
+    internal::{
+        AddApiKey, Command, EntryBuilder, EntryPayload, META_GROUP, MetaState, NodeInfo, NodeState,
+        Reply, SetNode, SetNodeState, SetPlacement, Shard,
+    },
 };
 
 use super::contents::BackupContents;

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::sync::Arc;
 
-use switchboard_engine::backup::{BackupError, BackupReader, Manifest, Part, PartReader};
-use switchboard_engine::owner::STORE_GROUP;
+use switchboard_engine::internal::backup::{BackupError, BackupReader, Manifest, Part, PartReader};
+use switchboard_engine::internal::owner::STORE_GROUP;
 use switchboard_engine::{
-    GroupId, ImportError, META_GROUP, MetaState, SectionError, Shard, ShardStats, ValueStats,
+    GroupId, ImportError, ShardStats, ValueStats,
+    internal::{META_GROUP, MetaState, SectionError, Shard},
 };
 
 use super::store_import::{describe_backup, describe_part};

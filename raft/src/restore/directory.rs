@@ -9,11 +9,17 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use switchboard_engine::backup::PartReader;
-use switchboard_engine::fs::{Files, RealFiles};
-use switchboard_engine::log::{Log, LogOptions, Record};
-use switchboard_engine::owner::RESTORING_FILE;
-use switchboard_engine::{GroupId, Restoration, Shard, ShardOptions};
+use switchboard_engine::internal::backup::PartReader;
+use switchboard_engine::internal::fs::{Files, RealFiles};
+use switchboard_engine::internal::owner::RESTORING_FILE;
+use switchboard_engine::{
+    GroupId,
+    internal::{Restoration, Shard, ShardOptions},
+};
+use switchboard_engine::{
+    LogOptions,
+    internal::log::{Log, Record},
+};
 
 use super::{RestoreError, VerifyError};
 use crate::NodeId;

@@ -10,10 +10,13 @@
 use std::io::{self, Read};
 use std::path::Path;
 
-use switchboard_engine::backup::{Manifest, Part};
-use switchboard_engine::log::{Log, Record};
-use switchboard_engine::owner::{STORE_GROUP, open_node_log};
-use switchboard_engine::{DirectoryKind, ExportHeader, ImportError, Options, Shard, Store};
+use switchboard_engine::internal::backup::{Manifest, Part};
+use switchboard_engine::internal::log::{Log, Record};
+use switchboard_engine::internal::owner::{STORE_GROUP, open_node_log};
+use switchboard_engine::{
+    DirectoryKind, ImportError, Options, Store,
+    internal::{ExportHeader, Shard},
+};
 
 use super::directory::{NodeDirectory, check_empty};
 use super::{

@@ -8,8 +8,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use switchboard_engine::fs::OpenMode;
-use switchboard_engine::{GroupId, LogId, META_GROUP, Shard};
+use switchboard_engine::internal::fs::OpenMode;
+use switchboard_engine::{
+    GroupId, LogId,
+    internal::{META_GROUP, Shard},
+};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 

@@ -24,12 +24,11 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use switchboard_engine::timekeeper::{ClockSample, TimeReading, Timekeeper};
-use switchboard_engine::{Calendar, Command};
+use switchboard_engine::internal::timekeeper::{ClockSample, TimeReading, Timekeeper};
+use switchboard_engine::internal::{Calendar, Command};
 
 use super::MicroClock;
 use super::clocks::{ClockReading, ClusterClocks, MedianClock};
@@ -46,8 +45,6 @@ pub(crate) struct LogTime {
     members: Mutex<BTreeSet<NodeId>>,
     /// The lock is held only to compute a stamp.
     state: Mutex<LogTimeState>,
-    /// How far the date needs to be corrected, in a format that cannot log a correction.
-    unlogged_offset_ms: AtomicI64,
     /// The lock is held to take one time.
     micros: Mutex<MicroClock>,
 }
@@ -90,7 +87,6 @@ impl LogTime {
             clocks,
             members: Mutex::default(),
             state: Mutex::new(state),
-            unlogged_offset_ms: AtomicI64::new(0),
             micros: Mutex::default(),
         }
     }
@@ -107,32 +103,15 @@ impl LogTime {
     }
 
     /// Returns the command that a leader has to propose so that log time and date follow the clock.
-    /// `can_correct` is false in a format that cannot log a correction of the date. Then
-    /// [`Self::convert_expiries`] applies the correction to each new expiry instead.
-    pub(crate) fn find_due_command(&self, is_leader: bool, can_correct: bool) -> Option<Command> {
+    pub(crate) fn find_due_command(&self, is_leader: bool) -> Option<Command> {
         let is_certain = self.median().is_some_and(|it| it.is_certain);
         let reading = self.advance(is_leader, is_certain);
-        if can_correct || !reading.is_doubtful {
-            self.unlogged_offset_ms.store(0, Ordering::Relaxed);
-        } else if let Some(correction) = reading.correction {
-            self.unlogged_offset_ms.store(correction.offset_ms, Ordering::Relaxed);
-        }
         if !is_leader {
             return None;
         }
         match reading.correction {
-            Some(correction) if can_correct => Some(Command::CorrectDate(correction)),
-            _ => reading.has_leapt.then_some(Command::Tick),
-        }
-    }
-
-    /// Turns absolute expiries into log time while the group cannot correct its date.
-    pub(crate) fn convert_expiries(&self, commands: &mut [Command]) {
-        let offset_ms = self.unlogged_offset_ms.load(Ordering::Relaxed);
-        if offset_ms != 0 {
-            for command in commands {
-                command.shift_expiry_dates(offset_ms);
-            }
+            Some(correction) => Some(Command::CorrectDate(correction)),
+            None => reading.has_leapt.then_some(Command::Tick),
         }
     }
 
@@ -213,7 +192,6 @@ impl LogTime {
         if state.calendar != calendar {
             state.calendar = calendar;
             state.keeper.withdraw_guess();
-            self.unlogged_offset_ms.store(0, Ordering::Relaxed);
         }
     }
 
@@ -250,8 +228,7 @@ impl LogTime {
     /// Whether the clock has made a step that the group has not followed yet. A replica that has
     /// just started would take that step for downtime, so it should not lead.
     pub(crate) fn has_open_step(&self) -> bool {
-        let reading = self.read(&self.state.lock()).1;
-        reading.is_doubtful && self.unlogged_offset_ms.load(Ordering::Relaxed) == 0
+        self.read(&self.state.lock()).1.is_doubtful
     }
 
     /// Sets the group's members.

@@ -21,7 +21,10 @@ use switchboard_api::{
     reasons,
     v1::{self, backup_response::Content},
 };
-use switchboard_engine::{Command, FormatFeature, GroupId, META_GROUP, Shard, ShardRange, planted};
+use switchboard_engine::{
+    GroupId,
+    internal::{Command, META_GROUP, Shard, ShardRange, planted},
+};
 use switchboard_node::{NodeValues, Replicas, ResponseStream, StreamSender};
 use switchboard_raft::Group;
 use switchboard_service::Shutdown;
@@ -341,9 +344,8 @@ impl BackupNote {
 
     fn may_have_files(&self) -> bool {
         self.replicas.read_meta(|meta| {
-            let has_gateways = meta.gateways().next().is_some()
-                || meta.other_gateways().any(|(_, cell)| cell.last_incarnation != 0);
-            has_gateways && meta.supports(FormatFeature::Values)
+            meta.gateways().next().is_some()
+                || meta.other_gateways().any(|(_, cell)| cell.last_incarnation != 0)
         })
     }
 }

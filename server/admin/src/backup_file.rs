@@ -21,9 +21,12 @@ use switchboard_api::v1::{
     self, backup_response::Content, cluster_service_client::ClusterServiceClient,
 };
 use switchboard_engine::{
-    ExportError, GroupId, LogId, META_GROUP, Store,
-    backup::{BackupWriter, Manifest, Part},
-    fs::{Files, RealFiles},
+    ExportError, GroupId, LogId, Store,
+    internal::{
+        META_GROUP,
+        backup::{BackupWriter, Manifest, Part},
+        fs::{Files, RealFiles},
+    },
 };
 use tokio::{
     sync::mpsc::{self, Receiver},

@@ -13,13 +13,13 @@
 use std::{io, sync::Arc, time::Duration};
 
 use switchboard_api::v1;
-use switchboard_engine::NodeInfo;
+use switchboard_engine::internal::{FORMAT_OLDEST, NodeInfo};
 use switchboard_node::{
-    HandshakeError, Membership, PeerNodes, Replicas, hex, reported_formats, set_rules,
+    Membership, PeerNodes, Replicas, check_formats, hex, reported_formats, set_rules,
 };
 use switchboard_raft::NodeId;
 use tokio::time::{Instant, sleep};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::{
     MarkerFile,
@@ -34,9 +34,9 @@ use crate::{
 /// How long `cluster init` retries raising the format while a leader or a node is unavailable.
 const NEW_CLUSTER_UPGRADE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// This node has begun to create a cluster. The format alone does not show that: a cluster with a node
-/// of the first release is complete in the oldest format.
-const UNFINISHED_INIT_FILE: MarkerFile = MarkerFile("init-unfinished");
+/// This node has begun to create a cluster. The format alone does not show that: a cluster of the
+/// first release is complete in the oldest format.
+pub(crate) const UNFINISHED_INIT_FILE: MarkerFile = MarkerFile("init-unfinished");
 
 /// Who asks for the creation of a cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -192,17 +192,15 @@ impl Bootstrap {
     }
 
     /// Only the founder may have imported an embedded store, and `other` must be able to read it.
-    fn check_imports(&self, other: &v1::IdentifyResponse) -> Result<(), Status> {
+    fn check_other_node(&self, other: &v1::IdentifyResponse) -> Result<(), Status> {
         if !other.import_id.is_empty() {
             return Err(errors::has_import(other.node_id));
         }
-        let active = self.replicas.raft().formats().newest;
+        let node = self.replicas.raft();
+        let needed = if node.import_id().is_some() { node.formats().newest } else { FORMAT_OLDEST };
         let formats = reported_formats(other.format_oldest, other.format_newest);
-        if self.replicas.raft().import_id().is_some() && !formats.reads(active) {
-            let error = HandshakeError::Format { node: other.node_id, active, formats };
-            return Err(errors::from_handshake_error(error.reason(), &error));
-        }
-        Ok(())
+        let checked = check_formats(other.node_id, formats, needed);
+        checked.map_err(|error| errors::from_handshake_error(error.reason(), &error))
     }
 
     /// Asks each node of a new cluster for its identity. Fails if one belongs to another cluster.
@@ -228,7 +226,7 @@ impl Bootstrap {
                 return Err(errors::address_claimed(*node_id, claim.map(|it| it.explain(own_id))));
             }
             if !is_own {
-                self.check_imports(&response)?;
+                self.check_other_node(&response)?;
             }
             let is_free = response.cluster_id.is_empty();
             if !is_free && own_cluster.as_ref().is_none_or(|id| *id != response.cluster_id) {
@@ -253,17 +251,13 @@ fn from_marker_error(error: &io::Error) -> Status {
     errors::internal(UNFINISHED_INIT_FILE.explain_error(error))
 }
 
-/// Raises the format of a new cluster, because the oldest format has no values. Retries while a
-/// leader or a node is unavailable. If a node runs an older release, the format stays as it is.
+/// Raises the format of a new cluster, which serves no client until then. Retries while a leader or a
+/// node is unavailable.
 async fn upgrade_new_cluster<F: Future<Output = Result<(), Status>>>(
     mut upgrade: impl FnMut() -> F,
     deadline: Instant,
 ) -> Result<(), Status> {
     while let Err(status) = upgrade().await {
-        if status.code() != Code::Unavailable {
-            tracing::info!(reason = status.message(), "the cluster begins in an older format");
-            break;
-        }
         if Instant::now() >= deadline {
             return Err(errors::new_cluster_not_upgraded(&status));
         }

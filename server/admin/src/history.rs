@@ -15,7 +15,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use switchboard_api::v1;
-use switchboard_engine::NodeInfo;
+use switchboard_engine::internal::NodeInfo;
 use switchboard_node::{
     ClusterHistory, EventKind, HistoryFileError, PeerNodes, Replicas, StoreNode,
 };

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use switchboard_engine::fs::write_atomic;
+use switchboard_engine::internal::fs::write_atomic;
 use switchboard_raft::Node;
 
 /// The field is the name of the file.

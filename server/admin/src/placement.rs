@@ -20,11 +20,13 @@ use switchboard_api::{
 };
 use switchboard_controller::{Controller, checks};
 use switchboard_engine::{
-    Command, CommandStatus, NodeInfo, NodeState, ReadmitNode, ReplicaMove, Reply, SetNode,
-    SetNodeState,
+    CommandStatus,
+    internal::{
+        Command, NodeInfo, NodeState, ReadmitNode, ReplicaMove, Reply, SetNode, SetNodeState,
+    },
 };
 use switchboard_node::{
-    Forwarder, HandshakeError, Membership, NodeValues, Replicas, StoreNode, reported_formats,
+    Forwarder, Membership, NodeValues, Replicas, StoreNode, check_formats, reported_formats,
 };
 use switchboard_raft::NodeId;
 use tokio::time::{sleep, timeout};
@@ -39,7 +41,6 @@ use crate::{
     errors,
     inspection::status::NodeStatuses,
     limits,
-    view::summary::is_of_old_release,
     zones::check_zone,
 };
 
@@ -101,7 +102,7 @@ impl Placement {
         let why = "the meta group has no leader with a majority (see `switchboard cluster status`)";
         is_leader.map_err(|_| errors::not_yet(why))?;
         let request_id = request.change.as_ref().map_or(0, request_id_of);
-        let mark_id = compute_mark_id(&self.replicas, request_id, &request);
+        let mark_id = compute_mark_id(request_id, &request);
         let change = request.change.ok_or_else(errors::no_change)?;
         run_once(self.replicas.meta(), mark_id, Box::pin(self.carry_out(change))).await?;
         let placement_version = self.replicas.read_meta(|meta| meta.placement().version());
@@ -273,23 +274,6 @@ impl Placement {
         self.controller.remove_node(node_id).await.map_err(errors::from_placement_error)
     }
 
-    /// Asks the leader of the meta group to drain several nodes. Release 0.7.0 does not know this request.
-    pub(crate) async fn request_drains(
-        &self,
-        request: v1::DrainNodesRequest,
-    ) -> Result<u64, Status> {
-        if let Some(leader) = self.replicas.meta().leader()
-            && self.statuses.poll_status(leader).await.is_some_and(|it| is_of_old_release(&it))
-        {
-            let message = format!(
-                "node {leader} leads the meta group, and its release drains one node at a time: \
-                 upgrade it, or drain the nodes one by one"
-            );
-            return Err(errors::placement_refused(reasons::RELEASE_TOO_OLD, message));
-        }
-        self.request_change(Change::DrainNodes(request)).await
-    }
-
     /// Marks nodes as draining, or as active again. The controller empties draining nodes.
     async fn drain_nodes(
         &self,
@@ -339,11 +323,8 @@ impl Placement {
             return Err(errors::has_import(node_id));
         }
         let formats = reported_formats(response.format_oldest, response.format_newest);
-        let active = self.replicas.active_format();
-        if !formats.reads(active) {
-            let error = HandshakeError::Format { node: node_id, active, formats };
-            return Err(errors::from_handshake_error(error.reason(), &error));
-        }
+        let checked = check_formats(node_id, formats, self.replicas.active_format());
+        checked.map_err(|error| errors::from_handshake_error(error.reason(), &error))?;
         Ok(member)
     }
 

@@ -9,8 +9,8 @@ use std::{
 
 use switchboard_api::v1;
 use switchboard_controller::plan_first_placement;
-use switchboard_engine::{
-    AddApiKey, ApiKeyInfo, FormatFeature, MetaState, NodeInfo,
+use switchboard_engine::internal::{
+    AddApiKey, ApiKeyInfo, MetaState, NodeInfo,
     fs::RealFiles,
     limits::{ADDRESS_BYTES_MAX, API_KEYS_MAX, NODES_MAX, ZONE_BYTES_MAX},
 };
@@ -166,9 +166,6 @@ impl ClusterRestore {
             }
         }
         let remedy = "restore with --peers, and create keys afterwards";
-        if !missing.is_empty() && !meta.supports(FormatFeature::ApiKeys) {
-            return Err(format!("the backup's format {} has no API keys: {remedy}", meta.format()));
-        }
         if ids.len() > API_KEYS_MAX {
             return Err(format!("the cluster would have over {API_KEYS_MAX} API keys: {remedy}"));
         }

@@ -17,7 +17,7 @@ use std::{
 
 use futures::future::BoxFuture;
 use switchboard_api::v1;
-use switchboard_engine::log::Log;
+use switchboard_engine::internal::log::Log;
 use switchboard_messaging::{Messaging, messaging_rpcs, offer_calls};
 use switchboard_node::{PeerNodes, StoreNode, build_grpc_server, check_api_key};
 use switchboard_raft::Node;
@@ -85,7 +85,7 @@ async fn launch(
     let defers = founding_wait.is_some();
     let (node, has_founded_alone) = open_node::open_node(&config, &peers, address, defers).await?;
 
-    let machine = switchboard_engine::MachineMemory::find(&config.system_root);
+    let machine = switchboard_engine::internal::MachineMemory::find(&config.system_root);
     let grpc_rule = machine.total_bytes().map_or(PortRule::GRPC, PortRule::grpc_within);
     let store = StoreNode::start(node, peers, machine, config.value_memory_bytes_max);
     let listener = store.health.ports.limit(listener, grpc_rule);

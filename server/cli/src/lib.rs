@@ -26,7 +26,7 @@ use crate::command::{block_on, block_on_store_calls, block_on_with_shutdown_time
 /// The memory of the machine or container of this process. `None` if the system does not tell it.
 #[must_use]
 pub fn find_memory_bytes() -> Option<u64> {
-    switchboard_engine::MachineMemory::find("/".as_ref()).total_bytes()
+    switchboard_engine::internal::MachineMemory::find("/".as_ref()).total_bytes()
 }
 
 /// How the binary was built.

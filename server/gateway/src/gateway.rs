@@ -321,7 +321,7 @@ pub(crate) mod tests {
         let read = register();
         let ids = [&missed, &read].map(|connection| connection.handle.connection_id);
         // The queue fills up, because its driver cannot run until this test yields.
-        for _ in 0..switchboard_sdk::session_calls::SessionCalls::QUEUED_MAX {
+        for _ in 0..switchboard_sdk::internal::SessionCalls::QUEUED_MAX {
             gateway.store.try_release(missed.handle.release_item());
         }
         let tasks_before = gateway.tasks.len();

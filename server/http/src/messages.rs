@@ -1,26 +1,19 @@
 //! `POST /v1/messages`: sends a message as the system or for a user.
 
-use std::{
-    hash::{BuildHasher as _, RandomState},
-    num::NonZeroUsize,
-    sync::Arc,
-};
+use std::sync::Arc;
 
 use aws_lc_rs::digest;
 use bytes::Bytes;
-use lru::LruCache;
-use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::json;
 use switchboard_api::{
-    SYSTEM_USER, back_end_copy, shard_of, silent_message, text_id,
+    SYSTEM_USER, back_end_copy, silent_message, text_id,
     v1::{
         self, DeviceRef, EnqueueRequest, ItemStatus, RouteRequest, enqueue_request,
         enqueue_response, message::Kind, route_request, route_response,
     },
     validate::{self, ValidationError},
 };
-use switchboard_engine::{FORMAT_DEVICE_KEYS, FormatFeature};
 use switchboard_messaging::Messaging;
 use switchboard_process::traces::{TraceSpan, TraceStep, TracedItem};
 use tonic::Status;
@@ -28,7 +21,7 @@ use uuid::Uuid;
 
 use crate::{
     ApiResult, HttpApi,
-    limits::{REQUEST_ID_BYTES_MAX, UUID_RECIPIENTS_MAX},
+    limits::REQUEST_ID_BYTES_MAX,
     problem::ProblemDetails,
     request::{ApiRequest, required_bytes, text_or_base64, with_whole_numbers},
     users::read_device_list,
@@ -56,19 +49,8 @@ pub(crate) async fn send(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
     let from = text_or_base64("from", from, "from_base64", from_base64)?
         .unwrap_or(Bytes::from_static(SYSTEM_USER));
     let body = required_bytes("text", text, "body_base64", body_base64)?;
-    let shard = api.store.replicas.shard_count().map(|count| shard_of(&to, count));
-    let format = api.store.replicas.active_format();
     let given_uuid = id.as_deref().and_then(|id| Uuid::parse_str(id).ok());
-    // Whether a shard would take the message for a repeat of one to another recipient.
-    let is_shared = (given_uuid.is_some() && !FormatFeature::ListedDevices.is_in(format))
-        || (id.is_some() && !FormatFeature::DeviceKeys.is_in(format));
-    let mut message_id =
-        given_uuid.map_or_else(|| derive_message_id(id.clone(), &to, format), Ok)?;
-    let uuid = is_shared.then_some(UuidUse { shard, from: &from, id: message_id });
-    let earlier = uuid.map(|uuid| api.uuid_recipients.record(uuid, &to));
-    if earlier == Some(EarlierRecipient::Other) {
-        message_id = derive_message_id(id, &to, FORMAT_DEVICE_KEYS)?;
-    }
+    let message_id = given_uuid.map_or_else(|| derive_message_id(id, &to), Ok)?;
     let message = route_request::Send {
         id: 1,
         from: Some(DeviceRef { user: from.clone(), device: 1 }),
@@ -88,16 +70,6 @@ pub(crate) async fn send(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
     );
     let is_online = located.iter().any(|user| !user.sessions.is_empty());
     let is_duplicate = status? == ItemStatus::Duplicate;
-    if let Some(uuid) = uuid
-        && is_duplicate
-        && earlier == Some(EarlierRecipient::Unknown)
-    {
-        // The UUID was used through another node, or before a restart.
-        api.uuid_recipients.forget(uuid);
-        if !is_waiting(&api.store, message.clone()).await? {
-            return Err(ProblemDetails::uuid_in_use());
-        }
-    }
     let mut answer = json!({
         "id": message_id.to_string(),
         "stored": true,
@@ -132,14 +104,7 @@ async fn copy_to_sender(api: &HttpApi, message: route_request::Send) -> Option<b
 }
 
 /// Derives a message id from the caller's `id`, or generates one if `id` is `None`.
-///
-/// Nodes that cannot read [`FORMAT_DEVICE_KEYS`] hash `id` without the recipient. While the cluster
-/// may have such nodes, all nodes omit the recipient, because a retry may reach any node.
-fn derive_message_id(
-    id: Option<String>,
-    to: &[u8],
-    active_format: u32,
-) -> Result<Uuid, ProblemDetails> {
+fn derive_message_id(id: Option<String>, to: &[u8]) -> Result<Uuid, ProblemDetails> {
     let Some(id) = id else { return Ok(Uuid::now_v7()) };
     let field = "id";
     let length = id.len();
@@ -149,8 +114,7 @@ fn derive_message_id(
         let fault = ValidationError::TextLength { field, length, min, max };
         return Err(ProblemDetails::invalid(&fault));
     }
-    let recipient = FormatFeature::DeviceKeys.is_in(active_format).then_some(to);
-    Ok(Uuid::from_bytes(text_id::derive_message_id(&id, recipient)))
+    Ok(Uuid::from_bytes(text_id::derive_message_id(&id, to)))
 }
 
 /// A chat process pushes a message to connected devices, and wakes up the others.
@@ -183,15 +147,6 @@ async fn send_through_chat(
     let stored = enqueue(store, message).await?.map_or(ItemStatus::Unavailable, |it| it.status());
     let result = route_response::Result { status: stored.into(), ..Default::default() };
     check_result(&result, is_repeated)
-}
-
-/// Whether a message that was answered DUPLICATE waits in a mailbox of its recipient.
-async fn is_waiting(
-    store: &std::sync::Arc<Messaging>,
-    duplicate: route_request::Send,
-) -> Result<bool, Status> {
-    let result = enqueue(store, duplicate).await?.unwrap_or_default();
-    Ok(result.stored.iter().any(|stored| stored.seq != 0))
 }
 
 async fn enqueue(
@@ -233,93 +188,26 @@ fn check_result(
     }
 }
 
-/// What a shard compares to recognise a repeat.
-#[derive(Clone, Copy, Hash)]
-pub(crate) struct UuidUse<'a> {
-    pub(crate) shard: Option<u32>,
-    pub(crate) from: &'a [u8],
-    pub(crate) id: Uuid,
-}
-
-/// For whom this node has sent a UUID before.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum EarlierRecipient {
-    Unknown,
-    Same,
-    Other,
-}
-
-/// Remembers for whom a UUID was used as the `id` of a message.
-///
-/// A UUID becomes the message id unchanged, and a shard recognises a repeat by sender and message
-/// id alone. So the shard cannot tell a repeat from a message to another of its users.
-///
-/// The first recipient of each recent [`UuidUse`]. Both are stored as hashes.
-pub(crate) struct UuidRecipients {
-    hasher: RandomState,
-    recipients: Mutex<LruCache<u64, u64>>,
-}
-
-impl Default for UuidRecipients {
-    fn default() -> Self {
-        let capacity = const { NonZeroUsize::new(UUID_RECIPIENTS_MAX).unwrap() };
-        Self { hasher: RandomState::new(), recipients: Mutex::new(LruCache::sparse(capacity)) }
-    }
-}
-
-impl UuidRecipients {
-    /// Records `to` as the recipient, unless there is an earlier one.
-    pub(crate) fn record(&self, uuid: UuidUse<'_>, to: &[u8]) -> EarlierRecipient {
-        let key = self.hasher.hash_one(uuid);
-        let to = self.hasher.hash_one(to);
-        let mut recipients = self.recipients.lock();
-        match recipients.get(&key) {
-            Some(earlier) if *earlier == to => EarlierRecipient::Same,
-            Some(_) => EarlierRecipient::Other,
-            None => {
-                recipients.put(key, to);
-                EarlierRecipient::Unknown
-            }
-        }
-    }
-
-    pub(crate) fn forget(&self, uuid: UuidUse<'_>) {
-        self.recipients.lock().pop(&self.hasher.hash_one(uuid));
-    }
-}
-
 #[cfg(test)]
 mod tests {
 
     use super::*;
 
-    fn message_id_for_format(active_format: u32, text: &str, to: &str) -> String {
-        derive_message_id(Some(text.to_owned()), to.as_bytes(), active_format).unwrap().to_string()
-    }
-
     #[test]
     fn the_same_id_gives_the_same_message_id_for_the_same_recipient() {
-        let id = |text: &str, to: &str| message_id_for_format(FORMAT_DEVICE_KEYS, text, to);
+        let id = |text: &str, to: &str| {
+            derive_message_id(Some(text.to_owned()), to.as_bytes()).unwrap().to_string()
+        };
         assert_eq!(id("order 4711", "bob"), id("order 4711", "bob"));
         assert_ne!(id("order 4711", "bob"), id("order 4712", "bob"));
         assert_ne!(id("order 4711", "bob"), id("order 4711", "carol"));
         assert_ne!(id("1x", "bob"), id("x", "bob1"));
         assert_eq!(id("order 4711", "bob"), "1ba1c568-fe53-8714-8c89-38ce0b4929c5");
-        let new_id = || derive_message_id(None, b"bob", FORMAT_DEVICE_KEYS).unwrap();
+        let new_id = || derive_message_id(None, b"bob").unwrap();
         assert_ne!(new_id(), new_id());
         for text in ["", &"x".repeat(REQUEST_ID_BYTES_MAX + 1)] {
-            let invalid = derive_message_id(Some(text.to_owned()), b"bob", FORMAT_DEVICE_KEYS);
+            let invalid = derive_message_id(Some(text.to_owned()), b"bob");
             assert!(invalid.is_err(), "{}", text.len());
         }
-    }
-
-    #[test]
-    fn during_an_upgrade_all_nodes_give_a_text_the_same_message_id() {
-        // The id derived by a release whose newest format is 2.
-        let released = "326b6f65-e1b3-87b8-9818-d0fa0d99bc90";
-        for format in 1..FORMAT_DEVICE_KEYS {
-            assert_eq!(message_id_for_format(format, "order 4711", "bob"), released);
-        }
-        assert_ne!(message_id_for_format(FORMAT_DEVICE_KEYS, "order 4711", "bob"), released);
     }
 }

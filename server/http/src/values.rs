@@ -16,7 +16,7 @@ use switchboard_api::{
     },
     validate,
 };
-use switchboard_engine::ValueKey;
+use switchboard_engine::internal::ValueKey;
 use switchboard_node::{DataSelection, ValueResult, ValueView, hex, serve_writes};
 use switchboard_wire as wire;
 

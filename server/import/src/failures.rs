@@ -2,7 +2,7 @@
 
 use indicatif::ProgressBar;
 use serde::Serialize;
-use switchboard_engine::limits::SHORT_KEY_BYTES_MAX;
+use switchboard_engine::internal::limits::SHORT_KEY_BYTES_MAX;
 use switchboard_output::format::format_user;
 use switchboard_process::telemetry;
 

@@ -31,9 +31,6 @@ use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use indicatif::{ProgressBar, ProgressFinish};
 use serde::Serialize;
-use switchboard_api::v1::ValueKind;
-use switchboard_engine::FormatFeature;
-use switchboard_engine::limits::SHORT_KEY_BYTES_MAX;
 use switchboard_output::{CommandError, OutputFormat, progress_style, row};
 use switchboard_process::telemetry;
 use switchboard_sdk::Client;
@@ -43,7 +40,7 @@ use self::note::identify_source;
 use self::plan::KeyOutcome;
 use self::redis_client::RedisAddress;
 use self::removal::remove_missing;
-use self::source::{RedisSource, SourceValue};
+use self::source::RedisSource;
 use self::survey::SourceSurvey;
 use self::target::ImportTarget;
 pub use self::target::NOTES_PREFIX;
@@ -85,12 +82,6 @@ pub fn copy_database(
 ) -> LocalBoxFuture<'_, Result<(), CommandError>> {
     Box::pin(async move {
         let database = address.database.unwrap_or(0);
-        // A node of release 0.3.0 would keep a hash as a string.
-        let format = client.shard_map().await?.format_active;
-        if !FormatFeature::Fields.is_in(format) {
-            let why = "an import needs storage format 6: run `switchboard cluster upgrade` once every node has this release";
-            return Err(CommandError::new(why));
-        }
         let (mut source, info) =
             Box::pin(RedisSource::connect(address, options.drops_field_lifetimes)).await?;
         if let Some(letters) = key_events::read_letters(&mut source).await? {
@@ -106,7 +97,7 @@ pub fn copy_database(
         let refusal =
             Box::pin(remove_missing(&mut source, &target, options.deletes_missing, report)).await?;
         bar.set_position(0);
-        Box::pin(copy_all(&mut source, &target, format, &mut summary, &bar)).await?;
+        Box::pin(copy_all(&mut source, &target, &mut summary, &bar)).await?;
         bar.finish_and_clear();
         if address.database.is_none() {
             summary.other_databases = key_counts;
@@ -166,18 +157,10 @@ fn new_progress_bar(keys: Option<u64>) -> ProgressBar {
 async fn copy_all(
     source: &mut RedisSource,
     target: &ImportTarget,
-    format: u32,
     summary: &mut ImportSummary,
     bar: &ProgressBar,
 ) -> Result<(), CommandError> {
-    while let Some(mut batch) = source.next_batch().await? {
-        for value in batch.values.extract_if(.., |value| !find_needed_feature(value).is_in(format))
-        {
-            let needed = find_needed_feature(&value).first_format();
-            let reason =
-                format!("it needs storage format {needed}: run `switchboard cluster upgrade`");
-            batch.failures.push((value.key, reason));
-        }
+    while let Some(batch) = source.next_batch().await? {
         for (key, reason) in batch.failures {
             summary.count(&key, KeyOutcome::Failed(reason), bar);
         }
@@ -186,14 +169,6 @@ async fn copy_all(
         }
     }
     Ok(())
-}
-
-fn find_needed_feature(value: &SourceValue) -> FormatFeature {
-    match value.kind {
-        _ if value.key.len() > SHORT_KEY_BYTES_MAX => FormatFeature::LongKeys,
-        ValueKind::SortedSet => FormatFeature::SortedSets,
-        _ => FormatFeature::Fields,
-    }
 }
 
 impl ImportSummary {

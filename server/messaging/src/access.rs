@@ -12,9 +12,9 @@ use switchboard_api::{
     },
     validate,
 };
-use switchboard_engine::{
+use switchboard_engine::internal::{
     AccessChange, AccessCommand, AccessMark, AccessPolicy, AccessStatus, BudgetCharge, Command,
-    FormatFeature, SenderAccess, Shard, limits as engine_limits,
+    SenderAccess, Shard, limits as engine_limits,
 };
 use switchboard_node::Replicas;
 use switchboard_wire::encode_policy;
@@ -49,9 +49,8 @@ impl AccessLists {
         request: v1::ChangeAccessRequest,
     ) -> Result<v1::ChangeAccessResponse, Status> {
         let users: Vec<_> = request.items.iter().map(|item| item.user.clone()).collect();
-        let keeps_mutes = self.replicas.supports(FormatFeature::Mutes);
-        let mut marker = CallMarker::new(&self.replicas, request.request_id);
-        let build = |item| Ok(marker.mark(build_change(item, keeps_mutes)?));
+        let mut marker = CallMarker::new(request.request_id);
+        let build = |item| Ok(marker.mark(build_change(item)?));
         let statuses =
             propose_items(&self.replicas, request.items, build, |it| status_of(&it)).await?;
         let changed = users.iter().zip(&statuses).filter(|(_, status)| **status == ItemStatus::Ok);
@@ -126,7 +125,7 @@ impl AccessLists {
         request: v1::ChargeRequest,
     ) -> Result<v1::ChargeResponse, Status> {
         let users: Vec<_> = request.items.iter().map(|item| item.user.clone()).collect();
-        let mut marker = CallMarker::new(&self.replicas, request.request_id);
+        let mut marker = CallMarker::new(request.request_id);
         let build = |item| Ok(marker.mark(build_charge(item)?));
         let statuses =
             propose_items(&self.replicas, request.items, build, |it| status_of(&it)).await?;
@@ -144,14 +143,11 @@ impl AccessLists {
     }
 }
 
-fn build_change(
-    item: change_access_request::Item,
-    keeps_mutes: bool,
-) -> Result<Command, ItemStatus> {
+fn build_change(item: change_access_request::Item) -> Result<Command, ItemStatus> {
     validate::access_change(&item).map_err(|fault| fault.status())?;
     let mut change = AccessChange::default();
     for entry in &item.entries {
-        let muted = if keeps_mutes && item.is_from_device { entry.muted } else { None };
+        let muted = if item.is_from_device { entry.muted } else { None };
         let marks = [
             (AccessMark::Blocked, entry.blocked),
             (AccessMark::Allowed, entry.allowed),

@@ -9,7 +9,7 @@ use switchboard_api::{
     shard_of,
     v1::{ItemFault, ItemStatus},
 };
-use switchboard_engine::{Command, Reply, SessionRecord, Shard, ShardRange};
+use switchboard_engine::internal::{Command, Reply, SessionRecord, Shard, ShardRange};
 use switchboard_node::{BatchProposal, HoldRule, Replicas};
 use switchboard_raft::{Consistency, Group};
 use tokio::time::timeout;

@@ -7,12 +7,14 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use switchboard_api::v1::ItemStatus;
-use switchboard_engine::{Command, CommandStatus, FormatFeature, MarkId};
-use switchboard_node::Replicas;
+use switchboard_engine::{
+    CommandStatus,
+    internal::{Command, MarkId},
+};
 
 use crate::errors;
 
-/// Marks the commands of one attempt. Without an id, or before format 10, it leaves them as they are.
+/// Marks the commands of one attempt. Without an id, it leaves them as they are.
 pub(crate) struct CallMarker {
     request_id: Option<Bytes>,
     /// How often each command has occurred so far, by the id of its first occurrence.
@@ -20,9 +22,8 @@ pub(crate) struct CallMarker {
 }
 
 impl CallMarker {
-    pub(crate) fn new(replicas: &Replicas, request_id: Bytes) -> Self {
-        let is_marked = !request_id.is_empty() && replicas.supports(FormatFeature::CallMarks);
-        let request_id = if is_marked { Some(request_id) } else { None };
+    pub(crate) fn new(request_id: Bytes) -> Self {
+        let request_id = if request_id.is_empty() { None } else { Some(request_id) };
         Self { request_id, occurrences: HashMap::new() }
     }
 

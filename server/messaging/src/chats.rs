@@ -18,7 +18,7 @@ use switchboard_api::v1::{
     connection_event_service_client::ConnectionEventServiceClient, enqueue_request::Item,
     route_response,
 };
-use switchboard_engine::GatewayKind;
+use switchboard_engine::internal::{GatewayInfo, GatewayKind};
 use switchboard_node::Replicas;
 use switchboard_service::Shutdown;
 use switchboard_transport::{Credentials, KeepAlive, SharedConnection, endpoint};
@@ -71,6 +71,10 @@ impl ChatProcesses {
         let without_body = |item: &Item| Item { body: Bytes::new(), ..item.clone() };
         let items = Vec::from_iter(request.items.iter().map(without_body));
         let response = enqueue(request).await?;
+        let is_live_chat = |it: &GatewayInfo| it.kind == GatewayKind::Chat && it.live;
+        if !self.replicas.read_meta(|meta| meta.gateways().any(is_live_chat)) {
+            return Ok(response);
+        }
         let results = items.into_iter().zip(&response.results);
         for (item, result) in results.filter(|(_, result)| !result.stored.is_empty()) {
             let stored = StoredMessage { item: Some(item), result: Some(result.clone()) };

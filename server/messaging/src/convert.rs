@@ -5,7 +5,8 @@ use switchboard_api::v1::{
     self, DeviceRef, SessionInfo, claim_response, message, register_request,
 };
 use switchboard_engine::{
-    AccessStatus, GatewayKind, MessageKind, Session, StoredMessage, TabRefusal,
+    MessageKind, Session,
+    internal::{AccessStatus, GatewayKind, StoredMessage, TabRefusal},
 };
 use switchboard_wire::encode_device;
 
@@ -44,6 +45,7 @@ pub(crate) fn tab_refusal(refusal: TabRefusal) -> claim_response::TabRefusal {
         TabRefusal::NumberTaken => claim_response::TabRefusal::NumberTaken,
         TabRefusal::UserHasKeys => claim_response::TabRefusal::UserHasKeys,
         TabRefusal::TooManyDevices => claim_response::TabRefusal::TooManyDevices,
+        TabRefusal::NotResumable => claim_response::TabRefusal::NotResumable,
     }
 }
 

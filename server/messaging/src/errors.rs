@@ -1,7 +1,6 @@
 //! The gRPC statuses of the messenger's calls.
 
 use switchboard_api::{reasons, v1::ItemStatus};
-use switchboard_engine::FormatFeature;
 pub(crate) use switchboard_node::errors::*;
 use switchboard_raft::Group;
 use tonic::{Code, Status};
@@ -28,14 +27,6 @@ pub(crate) fn purge_overtaken(waited: std::time::Duration) -> Status {
         waited.as_millis()
     );
     status(Code::FailedPrecondition, reasons::OVERTAKEN, message, None)
-}
-
-/// Another cell may run a release that cannot cancel claims. A repeat does not help then.
-pub(crate) fn explain_unknown_cancellation(error: Status) -> Status {
-    if !is_unknown_peer_call(&error) {
-        return error;
-    }
-    format_too_old("cancelling a claim in another cell", FormatFeature::CallMarks)
 }
 
 pub(crate) fn list_refused(error: &switchboard_api::signed_list::ListChangeError) -> Status {

@@ -13,9 +13,11 @@ use switchboard_api::{
     validate,
 };
 use switchboard_engine::{
-    ALL_DEVICES, ClaimKey, ClaimedKey, Clock as _, Command, CommandStatus, DeviceId, FormatFeature,
-    KeyClaimReply, PublishKeys, Reply, Revoke, SetDeviceList, SetListedDevices, Shard, SystemClock,
-    Unregister,
+    ALL_DEVICES, Clock as _, CommandStatus, DeviceId, SystemClock,
+    internal::{
+        ClaimKey, ClaimedKey, Command, KeyClaimReply, PublishKeys, Reply, Revoke, SetDeviceList,
+        SetListedDevices, Shard, Unregister,
+    },
 };
 use switchboard_node::{Replicas, check_owner};
 use switchboard_wire::decode_device;
@@ -30,7 +32,7 @@ use crate::{
     sessions::{notices::GatewayNotices, revocations::Revocations},
 };
 
-const _: () = assert!(ONE_TIME_KEYS_MAX == switchboard_engine::limits::ONE_TIME_KEYS_MAX);
+const _: () = assert!(ONE_TIME_KEYS_MAX == switchboard_engine::internal::limits::ONE_TIME_KEYS_MAX);
 
 /// The public keys and signed device lists of users whose shards this node leads.
 pub(crate) struct KeyDirectory {
@@ -61,7 +63,7 @@ impl KeyDirectory {
     ) -> Result<v1::PublishKeysResponse, Status> {
         let device = decode_device(request.device);
         let user = device.user.clone();
-        let mut marker = CallMarker::new(&self.replicas, request.request_id);
+        let mut marker = CallMarker::new(request.request_id);
         let mut status = ItemStatus::Ok;
         if let Some(keys) = request.keys {
             let one_time_keys = u16::try_from(keys.one_time_keys.len()).unwrap_or(u16::MAX);
@@ -241,9 +243,7 @@ impl KeyDirectory {
     /// yet. For a list from an earlier format, this happens when one of its devices publishes keys.
     async fn name_listed_devices(&self, user: Bytes) -> Result<(), Status> {
         let shard = self.replicas.replica_for_user(&user)?.shard().clone();
-        let is_due =
-            shard.supports(FormatFeature::ListedDevices) && shard.listed_devices(&user).is_none();
-        if is_due
+        if shard.listed_devices(&user).is_none()
             && let Some((version, signed)) = shard.device_list(&user)
             && let Some(devices) = listed_devices(&signed)
         {
@@ -260,7 +260,7 @@ impl KeyDirectory {
         let device = decode_device(request.device);
         let user = device.user.clone();
         let scoped_id = scope_to_removal(&request.request_id, &device);
-        let mut marker = CallMarker::new(&self.replicas, scoped_id);
+        let mut marker = CallMarker::new(scoped_id);
         let list = request.device_list.unwrap_or_default();
         let change = ListRequest::Remove(device.device.into());
         let mut status = self.replace_device_list(user.clone(), list, change, &mut marker).await?;
@@ -283,14 +283,11 @@ impl KeyDirectory {
         marker: &mut CallMarker,
     ) -> Result<ItemStatus, Status> {
         let shard = self.replicas.replica_for_user(&device.user)?.shard().clone();
-        let revoke = if shard.supports(FormatFeature::UnlimitedRevocations) {
-            Command::RevokeRemovedDevice
-        } else {
-            Command::Revoke
-        };
         let own = Command::Revoke(Revoke { device: device.clone() });
         let command = match choose_revocation(&shard, device) {
-            Some(device) => Ok(marker.substitute(&own, revoke(Revoke { device }))),
+            Some(device) => {
+                Ok(marker.substitute(&own, Command::RevokeRemovedDevice(Revoke { device })))
+            }
             None => marker.answer(own, CommandStatus::TooLarge),
         };
         let results = self.revocations.propose_revocations(vec![command]).await?;

@@ -13,7 +13,9 @@ use std::{
 
 use parking_lot::Mutex;
 use switchboard_api::v1::{self, register_request::Kind};
-use switchboard_engine::{Command, EndIncarnation, GatewayInfo, MetaState, RegisterGateway, Reply};
+use switchboard_engine::internal::{
+    Command, EndIncarnation, GatewayInfo, MetaState, RegisterGateway, Reply,
+};
 use switchboard_node::{
     Replicas, StreamSender, end_with_error, end_with_shutdown_error, fit_processes,
 };
@@ -58,7 +60,7 @@ impl Leases {
         let kind = convert::gateway_kind(request.kind());
         let v1::RegisterRequest { name, address, request_id, .. } = request;
         let command = Command::RegisterGateway(RegisterGateway { name, address, kind });
-        let command = CallMarker::new(&self.replicas, request_id).mark(command);
+        let command = CallMarker::new(request_id).mark(command);
         let reply = self.replicas.propose_meta(command).await?;
         let Reply::Registered(registered) = reply.for_caller() else {
             return Err(errors::internal("Register has no reply".to_owned()));

@@ -17,7 +17,7 @@ pub(crate) const REMOVALS_SCARCE: usize = 25_000;
 /// While a shard has this many removals, only operators can add a revocation.
 pub(crate) const REMOVALS_MAX: usize = 2 * REMOVALS_SCARCE;
 // Before format 10, operators need the other half of the table.
-const _: () = assert!(2 * REMOVALS_MAX <= switchboard_engine::limits::REVOCATIONS_MAX);
+const _: () = assert!(2 * REMOVALS_MAX <= switchboard_engine::internal::limits::REVOCATIONS_MAX);
 
 // Calls
 

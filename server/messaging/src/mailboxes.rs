@@ -24,7 +24,8 @@ use switchboard_api::{
     validate,
 };
 use switchboard_engine::{
-    AccessPolicy, Ack, Command, CommandStatus, DeviceId, Position, Purge, Reply, Shard,
+    CommandStatus, DeviceId,
+    internal::{AccessPolicy, Ack, Command, Position, Purge, Reply, Shard, StoredMessage},
 };
 use switchboard_node::{BatchProposal, Replicas, check_owner, propose};
 use switchboard_raft::{Consistency, Group};
@@ -85,12 +86,8 @@ impl Mailboxes {
         let page = read.await.map_err(|error| errors::unreadable_message(&group, &error))?;
         reserve_reply(|| page.messages.iter().map(|message| message.body.len()).sum()).await;
         check_owner(&group, &user)?;
-        let messages = page.messages.into_iter().map(|stored| {
-            let franked = FrankedMessage::new(&stored.from.user, &user, &stored.body);
-            let tag = franked.map(|it| it.tag(group.shard(), stored.enqueued_at_ms));
-            let is_muted = group.shard().is_muted(&user, &stored.from.user);
-            convert::message(stored, tag.unwrap_or_default(), is_muted)
-        });
+        let encode = |stored| encode_for_recipient(group.shard(), &user, stored);
+        let messages = page.messages.into_iter().map(encode);
         Ok(v1::FetchResponse { messages: messages.collect(), more: page.more, tail: page.tail })
     }
 
@@ -193,7 +190,7 @@ impl Mailboxes {
         let emptied = request.items.iter().filter(|item| item.empties_mailbox());
         let emptied = emptied.map(|item| decode_device(item.device.clone())).collect();
         let overtaken = self.held_removals.find_overtaken(&self.replicas, emptied, waited).await?;
-        let mut marker = CallMarker::new(&self.replicas, request.request_id);
+        let mut marker = CallMarker::new(request.request_id);
         let build = |item| build_ack(item, &overtaken, &mut marker);
         let commands = request.items.into_iter().map(build);
         let wait_max = Duration::from_millis(request.wait_ms_max.into());
@@ -223,7 +220,7 @@ impl Mailboxes {
         let group = self.replicas.replica_for_user(&device.user)?;
         let overtaken =
             self.held_removals.find_overtaken(&self.replicas, vec![device.clone()], waited).await?;
-        let mut marker = CallMarker::new(&self.replicas, request_id);
+        let mut marker = CallMarker::new(request_id);
         let purge = Command::Purge(Purge { device, reason: reason.clone().into() });
         let command = if overtaken.is_empty() {
             marker.mark(purge)
@@ -242,6 +239,18 @@ impl Mailboxes {
         tracing::warn!(reason, messages = purged.messages, bytes = purged.bytes, "mailbox purged");
         Ok(v1::PurgeResponse { messages: purged.messages, bytes: purged.bytes })
     }
+}
+
+/// Adds what a mailbox does not store: the franking tag, and whether the sender is muted.
+pub(crate) fn encode_for_recipient(
+    shard: &Shard,
+    user: &Bytes,
+    stored: StoredMessage,
+) -> v1::Message {
+    let franked = FrankedMessage::new(&stored.from.user, user, &stored.body);
+    let tag = franked.map(|it| it.tag(shard, stored.enqueued_at_ms));
+    let is_muted = shard.is_muted(user, &stored.from.user);
+    convert::message(stored, tag.unwrap_or_default(), is_muted)
 }
 
 /// `overtaken` are the devices that have got a message while the call was held.

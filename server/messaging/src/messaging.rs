@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use switchboard_api::limits::LEASE_MS;
-use switchboard_engine::{AccessPolicy, FormatFeature};
+use switchboard_engine::internal::AccessPolicy;
 use switchboard_node::{
     Forwarder, Leaders, LoadMonitor, NodeHealth, PeerNodes, Replicas, StoreNode, Watches,
 };
@@ -14,7 +14,7 @@ use crate::{
     chats::ChatProcesses,
     keys::KeyDirectory,
     leases::{Leases, login_budget::LoginLimit},
-    limits::{LOGINS_PER_CORE_PER_S, RULES_CHECK_INTERVAL},
+    limits::LOGINS_PER_CORE_PER_S,
     mailboxes::Mailboxes,
     sessions::{
         claims::Sessions, connection_feed::ConnectionFeed, events::SessionEvents,
@@ -97,9 +97,6 @@ impl Messaging {
             .start("session_sweep", state, |(replicas, feed)| sweep_ended_sessions(replicas, feed));
         let close_sessions = Revocations::close_revoked_sessions;
         tasks.essential().start("revocations", revocations.clone(), close_sessions);
-        if options.default_policy == AccessPolicy::AllowedOnly {
-            tasks.start("policy_warning", replicas.clone(), warn_of_ignored_policy);
-        }
 
         Arc::new(Self {
             peers: peers.clone(),
@@ -122,14 +119,5 @@ impl Messaging {
             revocations,
             access,
         })
-    }
-}
-
-async fn warn_of_ignored_policy(replicas: Arc<Replicas>) {
-    while !replicas.shard_replicas().iter().any(|group| group.is_leader()) {
-        tokio::time::sleep(RULES_CHECK_INTERVAL).await;
-    }
-    if !replicas.supports(FormatFeature::Access) {
-        tracing::warn!("`access_policy` has no effect until `switchboard cluster upgrade`");
     }
 }

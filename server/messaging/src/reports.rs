@@ -3,13 +3,12 @@
 
 use prost::Message as _;
 use switchboard_api::{
-    files::FORMAT_FILE_PACKS,
     franking::{FrankedDelivery, commit, derive_content_key, derive_franking_key},
     limits::{REPORT_BYTES_MAX, REPORTS_PAGE_MAX},
     v1::{self, Report, ReportedMessage},
     validate,
 };
-use switchboard_engine::{AccessCommand, Command, Shard};
+use switchboard_engine::internal::{AccessCommand, Command, Shard};
 use switchboard_node::{Forwarder, Replicas};
 use tonic::Status;
 
@@ -26,17 +25,14 @@ pub(crate) async fn submit_report(
     if let Some(index) = report.messages.iter().position(|it| !is_proven(&report, it, &secret)) {
         return Err(errors::forged_report(index));
     }
-    let keeps_files = replicas.active_format() >= FORMAT_FILE_PACKS;
     for message in &mut report.messages {
-        if !keeps_files {
-            message.file = None;
-        } else if let Some(file) = &mut message.file {
+        if let Some(file) = &mut message.file {
             // With the seed, a reader of the report could decrypt the envelope.
             file.seed = Default::default();
         }
     }
     let add = AccessCommand::AddReport(id, report.encode_to_vec().into());
-    let mut marker = CallMarker::new(replicas, request.request_id);
+    let mut marker = CallMarker::new(request.request_id);
     let command = marker.mark(Command::Access(report.reporter, add));
     let status = propose_for_status(replicas, Ok(command)).await?;
     Ok(v1::SubmitReportResponse { status: status.into() })
@@ -82,7 +78,7 @@ pub(crate) async fn remove_report(
 ) -> Result<v1::RemoveReportResponse, Status> {
     let id = validate::user(&request.reporter).and_then(|()| validate::message_id(&request.id));
     let remove = AccessCommand::RemoveReport(id.map_err(|it| errors::invalid_request(&it))?);
-    let mut marker = CallMarker::new(replicas, request.request_id);
+    let mut marker = CallMarker::new(request.request_id);
     let command = marker.mark(Command::Access(request.reporter, remove));
     let status = propose_for_status(replicas, Ok(command)).await?;
     Ok(v1::RemoveReportResponse { status: status.into() })
@@ -101,4 +97,4 @@ fn is_proven(report: &Report, message: &ReportedMessage, secret: &[u8]) -> bool 
     delivery.has_tag(secret, &message.franking_tag) && message.file.as_ref().is_none_or(is_bound)
 }
 
-const _: () = assert!(REPORT_BYTES_MAX == switchboard_engine::limits::REPORT_BYTES_MAX);
+const _: () = assert!(REPORT_BYTES_MAX == switchboard_engine::internal::limits::REPORT_BYTES_MAX);

@@ -14,7 +14,7 @@
 use std::time::{Duration, Instant};
 
 use aws_lc_rs::{constant_time::verify_slices_are_equal, digest};
-use switchboard_engine::{ApiKeyId, ApiKeyInfo};
+use switchboard_engine::internal::{ApiKeyId, ApiKeyInfo};
 
 use crate::{cluster::replicas::Replicas, hex};
 

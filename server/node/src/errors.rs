@@ -13,7 +13,7 @@ use switchboard_api::{
     validate::ValidationError,
 };
 use switchboard_engine::CommandStatus;
-use switchboard_engine::FormatFeature;
+use switchboard_engine::internal::FormatFeature;
 use switchboard_raft::{BarrierError, Overloaded, ProposeError};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
@@ -165,17 +165,12 @@ pub fn format_too_old(call: &str, feature: FormatFeature) -> Status {
     status(Code::FailedPrecondition, reasons::FORMAT_TOO_OLD, message, None)
 }
 
-pub(crate) fn format_not_raised() -> Status {
-    let message = "the new cluster does not have its storage format yet: try again. If this lasts, \
-                   run `switchboard cluster upgrade`";
-    status(Code::Unavailable, reasons::NOT_YET, message.to_owned(), Some(RETRY_AFTER))
-}
+/// Why a node serves no clients while its cluster [rises](crate::Replicas::is_rising).
+pub(crate) const FORMAT_NOT_RAISED: &str = "the cluster does not have its storage format yet. If this \
+    lasts, start a majority of its nodes with this release, or finish `switchboard cluster init`";
 
-/// The leader of a shard runs a release that lacks `call`.
-pub(crate) fn leader_too_old(call: &str) -> Status {
-    let message =
-        format!("{call} needs a newer release on the leader of each shard: upgrade all nodes");
-    status(Code::FailedPrecondition, reasons::RELEASE_TOO_OLD, message, None)
+pub(crate) fn format_not_raised() -> Status {
+    status(Code::Unavailable, reasons::NOT_YET, FORMAT_NOT_RAISED.to_owned(), Some(RETRY_AFTER))
 }
 
 /// Converts the engine's status for a single-command call into an error, if the command was
@@ -282,20 +277,18 @@ pub(crate) fn peer_unreachable(node: u64) -> Status {
 
 /// The key in the metadata of `ErrorInfo` that marks [`unknown_peer_call`].
 const UNKNOWN_CALL_KEY: &str = "unknown_call";
-/// A node of 0.7.0 sends this message without that key.
-const UNKNOWN_PEER_CALL: &str = "the node that must answer does not know this request: upgrade it";
 
 pub(crate) fn unknown_peer_call() -> Status {
     let metadata = HashMap::from([(UNKNOWN_CALL_KEY.to_owned(), "true".to_owned())]);
     let mut details = ErrorDetails::with_error_info(reasons::NODE_UNREACHABLE, DOMAIN, metadata);
     details.set_retry_info(Some(RETRY_AFTER));
-    Status::with_error_details(Code::Unavailable, UNKNOWN_PEER_CALL, details)
+    let message = "the node that must answer does not know this request: upgrade it";
+    Status::with_error_details(Code::Unavailable, message, details)
 }
 
 pub fn is_unknown_peer_call(status: &Status) -> bool {
     let info = status.get_details_error_info();
-    let is_marked = info.is_some_and(|info| info.metadata.contains_key(UNKNOWN_CALL_KEY));
-    is_marked || status.message() == UNKNOWN_PEER_CALL
+    info.is_some_and(|info| info.metadata.contains_key(UNKNOWN_CALL_KEY))
 }
 
 /// A request was forwarded, but no answer arrived. There is no retry info, because the request may

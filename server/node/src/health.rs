@@ -12,13 +12,14 @@
 use std::{sync::Arc, time::Duration};
 
 use switchboard_api::alarm;
-use switchboard_engine::{CellPhase, META_GROUP, NodeState};
+use switchboard_engine::internal::{CellPhase, META_GROUP, NodeState};
 use switchboard_raft::{Group, HealthFinding, Sickness};
 use switchboard_service::{Readiness, connections::ServerPorts};
 use tokio::{
     sync::watch,
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
+use tonic::Status;
 
 use crate::{
     cluster::{
@@ -27,7 +28,7 @@ use crate::{
         peers::{PeerNodes, claims::AddressClaim},
         replicas::Replicas,
     },
-    limits,
+    errors, limits,
 };
 
 /// How often a node that was ready checks whether every shard still has a leader.
@@ -103,7 +104,7 @@ impl NodeHealth {
             _ if self.peers.is_removed() => Some(REMOVED.to_owned()),
             None => Some("it belongs to no cluster yet".to_owned()),
             _ if is_starting && !self.serves_half_of_the_shards() => {
-                Some(TOO_FEW_LEADERS.to_owned())
+                Some(self.explain_unserved_shards().to_owned())
             }
             _ => self.explain_outage(),
         }
@@ -119,6 +120,22 @@ impl NodeHealth {
             // This value has the sender, so the wait cannot fail.
             let _ = changes.changed().await;
         }
+    }
+
+    /// The gate of every port: holds a client's call while the cluster [rises](Replicas::is_rising), as
+    /// during an election. A node that is out of service holds no call.
+    pub async fn hold_during_rise(&self, hold_max: Duration) -> Result<(), Status> {
+        if !self.replicas.is_rising() {
+            return Ok(());
+        }
+        let risen = async {
+            while self.replicas.is_rising() && self.explain_outage().is_none() {
+                sleep(limits::READY_CHECK_INTERVAL).await;
+            }
+        };
+        // The box keeps the timers out of the state of every call.
+        let _ = Box::pin(timeout(hold_max.min(limits::HOLD_MAX), risen)).await;
+        self.replicas.check_serving()
     }
 
     /// Waits until this node can answer requests for every shard. Stops waiting once it has served
@@ -242,7 +259,12 @@ impl NodeHealth {
             return Some(finding.sickness.to_string());
         }
         let is_overdue = unserved_for >= limits::HOLD_MAX.max(2 * grace);
-        is_overdue.then(|| self.replicas.explain_idle_cell().unwrap_or(TOO_FEW_LEADERS.to_owned()))
+        let reason = self.explain_unserved_shards();
+        is_overdue.then(|| self.replicas.explain_idle_cell().unwrap_or(reason.to_owned()))
+    }
+
+    fn explain_unserved_shards(&self) -> &'static str {
+        if self.replicas.is_rising() { errors::FORMAT_NOT_RAISED } else { TOO_FEW_LEADERS }
     }
 
     fn is_every_group_led(&self) -> bool {
@@ -263,7 +285,9 @@ impl NodeHealth {
     }
 
     fn has_shards(&self) -> bool {
-        !self.replicas.shard_table().is_empty() && !self.replicas.raft().is_waiting_for_cells()
+        !self.replicas.shard_table().is_empty()
+            && !self.replicas.is_rising()
+            && !self.replicas.raft().is_waiting_for_cells()
     }
 }
 
@@ -311,7 +335,8 @@ fn is_full_replica(health: &NodeHealth, excuses_leaderless: bool) -> bool {
         let (is_placed, is_awaited) = replicas.read_meta(|meta| {
             let placement = meta.placement();
             let placed = placement.replicas(shard).unwrap_or_default();
-            let is_added = |it: switchboard_engine::ReplicaMove| it.from == 0 && it.to == node;
+            let is_added =
+                |it: switchboard_engine::internal::ReplicaMove| it.from == 0 && it.to == node;
             let is_awaited = placed.len() < limits::REPLICAS_PER_SHARD
                 && placement.move_of(shard).is_some_and(|it| is_added(it.replica));
             // A replica that moves away leaves its group before the placement says so.

@@ -14,7 +14,7 @@ use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use switchboard_api::v1::{self, ClusterEvent};
-use switchboard_engine::{Clock, fs::Files};
+use switchboard_engine::{Clock, internal::fs::Files};
 use switchboard_raft::NodeId;
 use switchboard_service::{grpc::Caller, log_lines::printable_line};
 use tonic::Status;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use switchboard_api::limits;
-pub use switchboard_engine::limits::MEMORY_FULL_PERCENT;
-use switchboard_engine::limits::STEP_ENTRY_BYTES_MAX;
+pub use switchboard_engine::internal::limits::MEMORY_FULL_PERCENT;
+use switchboard_engine::internal::limits::STEP_ENTRY_BYTES_MAX;
 pub use switchboard_raft::limits::REPLICAS_PER_SHARD;
 use switchboard_raft::limits::SHORT_STEP_BYTES_MAX;
 

@@ -30,7 +30,7 @@ use std::{
 use futures::future::join_all;
 use parking_lot::Mutex;
 use switchboard_api::v1;
-use switchboard_engine::MetaState;
+use switchboard_engine::internal::MetaState;
 use switchboard_raft::NodeId;
 use switchboard_service::grpc::Caller;
 use tokio::time::{sleep, timeout};
@@ -42,7 +42,6 @@ use self::{
 };
 use crate::{
     cluster::{holding::Destination, peers::PeerNodes, replicas::Replicas},
-    errors,
     limits::SLOW_CALL_TIME,
 };
 
@@ -244,9 +243,6 @@ impl LoadMonitor {
     async fn ask_node(&self, node: NodeId) -> v1::LoadReport {
         match timeout(REPORT_TIMEOUT, self.peers.forward(node, v1::GetLoadRequest {})).await {
             Ok(Ok(report)) => report,
-            Ok(Err(error)) if errors::is_unknown_peer_call(&error) => {
-                v1::LoadReport { old_node_ids: vec![node], ..Default::default() }
-            }
             _ => v1::LoadReport { silent_node_ids: vec![node], ..Default::default() },
         }
     }

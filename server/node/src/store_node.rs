@@ -6,7 +6,7 @@ use std::{
 };
 
 use switchboard_api::v1::forwarded_call::Call;
-use switchboard_engine::MachineMemory;
+use switchboard_engine::internal::MachineMemory;
 use switchboard_raft::Node;
 use switchboard_service::{Shutdown, budget::ClientBudget};
 

@@ -9,7 +9,6 @@
 //! commands of the Redis port take the path in `steps.rs`.
 
 pub(crate) mod error;
-mod formats;
 mod forwarding;
 mod listing;
 pub(crate) mod local_reader;
@@ -26,12 +25,8 @@ pub(crate) mod write;
 mod write_batches;
 
 use std::{
-    collections::BTreeMap,
     future::ready,
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -41,8 +36,8 @@ use parking_lot::Mutex;
 use switchboard_api::alarm;
 use switchboard_api::v1;
 use switchboard_engine::{
-    AsyncValueWatch, CellId, Command, FormatFeature, KeyRouting, MetaState, Value, ValueError,
-    ValueEvent, ValueInfo, ValueKey, ValueReply,
+    AsyncValueWatch, Value, ValueError, ValueEvent, ValueInfo,
+    internal::{Command, KeyRouting, ValueKey, ValueReply},
 };
 use switchboard_raft::{Group, executor::StepTickets, shard_of};
 use switchboard_service::budget::{ClientAccount, ClientBudget};
@@ -74,7 +69,7 @@ pub(crate) type PendingResults<'a, T> = PendingOutcomes<'a, error::ValueResult<T
 
 /// Reads, writes and lists values, on this node or through the leaders of their shards.
 pub struct NodeValues {
-    replicas: Arc<Replicas>,
+    pub(crate) replicas: Arc<Replicas>,
     peers: Arc<PeerNodes>,
     leaders: Arc<Leaders>,
     holder: Arc<CallHolder>,
@@ -82,14 +77,10 @@ pub struct NodeValues {
     memory: Arc<ValueMemory>,
     pub(crate) steps: Arc<StepRouter>,
     pub(crate) traffic: Arc<TrafficHistory>,
-    /// True once this node has known all that the meta group had committed.
-    has_caught_up: AtomicBool,
     request_ids: RequestIdPool,
     open_batches: write_batches::OpenBatches,
     turns: turns::LeaderTurns,
     tickets: TicketBook,
-    /// The formats that other cells are known to have reached.
-    cell_formats: Mutex<BTreeMap<CellId, u32>>,
 }
 
 impl NodeValues {
@@ -124,12 +115,10 @@ impl NodeValues {
             memory: value_memory,
             steps: Arc::new(steps),
             traffic,
-            has_caught_up: AtomicBool::new(false),
             request_ids: RequestIdPool::default(),
             open_batches: Mutex::default(),
             turns: turns::LeaderTurns::default(),
             tickets: TicketBook::new(RequestIdPool::default().take().id.to_le_bytes()),
-            cell_formats: Mutex::default(),
         })
     }
 
@@ -212,20 +201,6 @@ impl NodeValues {
 
     pub fn key_placement(&self) -> KeyPlacement {
         self.replicas.read_meta(KeyPlacement::of)
-    }
-
-    /// False if the cluster has executors, or if this node may only not have heard of them yet.
-    ///
-    /// A cluster that is being founded has no format or the oldest one, which has no values. It gets
-    /// values and executors at once.
-    pub fn is_sure_of_no_executors(&self) -> bool {
-        let meta = self.replicas.meta();
-        let is_current = meta.is_leader() || meta.staleness().ms.is_some();
-        let has_only_values = |meta: &MetaState| {
-            meta.supports(FormatFeature::Values) && !meta.supports(FormatFeature::Steps)
-        };
-        self.replicas.read_meta(has_only_values)
-            && (self.has_caught_up.fetch_or(is_current, Ordering::Relaxed) || is_current)
     }
 
     /// Makes one attempt. The steps are queued before this returns, so calls keep their order.

@@ -7,8 +7,11 @@ use std::{convert::Infallible, time::Duration};
 
 use switchboard_engine::{
     MessageKind,
-    directory::{Connection, Message, backend::PageLimits},
-    limits::{DIRECTORY_PAGE_BYTES, DIRECTORY_PAGE_MESSAGES},
+    directory::{Connection, Message},
+    internal::{
+        directory_backend::PageLimits,
+        limits::{DIRECTORY_PAGE_BYTES, DIRECTORY_PAGE_MESSAGES},
+    },
 };
 use tokio::{sync::Semaphore, time::timeout};
 

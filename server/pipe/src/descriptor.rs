@@ -66,7 +66,7 @@ pub(crate) fn count_unread_bytes(output: &File) -> Option<u64> {
     if file_type.is_fifo() {
         rustix::io::ioctl_fionread(output).ok()
     } else if file_type.is_socket() {
-        switchboard_engine::os::count_queued_socket_bytes(output).ok()
+        switchboard_engine::internal::os::count_queued_socket_bytes(output).ok()
     } else {
         None
     }

@@ -2,7 +2,7 @@
 
 use std::{num::NonZero, time::Duration};
 
-use switchboard_engine::limits::{BODY_BYTES_MAX, USER_BYTES_MAX, WATCHED_USERS_MAX};
+use switchboard_engine::internal::limits::{BODY_BYTES_MAX, USER_BYTES_MAX, WATCHED_USERS_MAX};
 
 /// The longest line in either direction.
 pub const LINE_BYTES_MAX: usize = 1024 * 1024;

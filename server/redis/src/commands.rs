@@ -26,8 +26,8 @@ use KeyArguments::{All, First, Joint, JointPairs, Listed, NoKey, Pairs, Second, 
 use bytes::Bytes;
 use switchboard_api::limits::{ITEMS_PER_BATCH_MAX, VALUE_BYTES_MAX};
 use switchboard_engine::{
-    FieldAction,
     ValueKind::{Hash, Set, SortedSet},
+    internal::FieldAction,
 };
 use switchboard_node::StoreNode;
 

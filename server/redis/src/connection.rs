@@ -22,7 +22,10 @@ use std::{
 };
 
 use bytes::{BufMut, Bytes, BytesMut};
-use switchboard_engine::{ValueKey, ValueKind, planted::PlantedBug};
+use switchboard_engine::{
+    ValueKind,
+    internal::{ValueKey, planted::PlantedBug},
+};
 use switchboard_node::LocalReader;
 use switchboard_process::{
     budget::{Charge, ClientBudget, ClientTransfer, CutReason, IncomingRequest, TransferDirection},

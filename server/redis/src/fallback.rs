@@ -1,7 +1,7 @@
 //! Runs the steps that no executor can take, on the client's node. Only one key is atomic here.
 //!
 //! That concerns steps across shards, steps that are too large for one entry, and leaders without an
-//! executor: before `cluster upgrade`, and inside a program. A step is divided if it allows that, and
+//! executor, such as one inside a program. A step is divided if it allows that, and
 //! its parts get another chance at the executors. A write within one shard or hash tag does not allow
 //! it: such a step runs on a draft if it uses one key, and is otherwise refused.
 
@@ -13,7 +13,10 @@ use std::{future::poll_fn, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
-use switchboard_engine::{Expiry, KeyRouting, ValueKey, ValueOperation, WriteValue};
+use switchboard_engine::{
+    Expiry,
+    internal::{KeyRouting, ValueKey, ValueOperation, WriteValue},
+};
 use switchboard_node::{KeyPlacement, StoreNode, ValueCallError};
 use switchboard_process::budget::{BudgetFull, Charge, ClientAccount};
 use tokio::time::Instant;
@@ -35,12 +38,8 @@ use crate::{
 const ARRAY_HEAD_BYTES_MAX: usize = 16;
 
 /// Joins only equal keys.
-const KEY_BY_KEY: KeyPlacement = KeyPlacement {
-    shards: 0,
-    routing: KeyRouting::WholeKey,
-    has_executors: false,
-    has_large_steps: false,
-};
+const KEY_BY_KEY: KeyPlacement =
+    KeyPlacement { shards: 0, routing: KeyRouting::WholeKey, has_large_steps: false };
 
 /// Without an `account`, the replies take no room: the caller has to bound them.
 pub(crate) fn open_pipeline(
@@ -350,7 +349,6 @@ async fn move_value(
     let write = async |write| check_write(store.values.write_value(write).await);
     let delete =
         |key: &ValueKey| WriteValue::new(key.clone(), ValueOperation::DeleteRenamed, Expiry::Never);
-    store.values.check_format_supports_writes(&[&from, &to].map(delete)).await?;
     let deadline = Instant::now() + HOLD_MAX;
     // The version of the call's own copy, 0 before it has one, or `None` once it has replaced a value.
     let mut own_version = Some(0);

@@ -12,7 +12,10 @@ use std::{
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use switchboard_engine::{Expiry, ValueChange, ValueKey, ValueOperation, WriteValue};
+use switchboard_engine::{
+    Expiry, ValueChange,
+    internal::{ValueKey, ValueOperation, WriteValue},
+};
 use switchboard_node::{ChangedValue, StoreNode, ValueResult, WatchFilter};
 use tokio_util::sync::CancellationToken;
 

@@ -2,8 +2,11 @@
 
 use bytes::Bytes;
 use switchboard_engine::{
-    Expiry, SortedSet, ValueKey, ValueKind, ValueOperation, ValueReply, WriteValue,
-    limits::{SMALL_VALUE_BYTES_MAX, SORTED_SET_OVERHEAD_BYTES, VALUE_RECORD_BYTES},
+    Expiry, SortedSet, ValueKind,
+    internal::{
+        ValueKey, ValueOperation, ValueReply, WriteValue,
+        limits::{SMALL_VALUE_BYTES_MAX, SORTED_SET_OVERHEAD_BYTES, VALUE_RECORD_BYTES},
+    },
 };
 use switchboard_node::{DataSelection, ValueView, data_len};
 

@@ -43,7 +43,7 @@ pub(crate) const RESP_ORPHAN_TIME_MAX: Duration = Duration::from_secs(10);
 /// A subscriber is dropped when more bytes of publications wait for it. They have room for both events
 /// of 100,000 keys.
 pub(crate) const RESP_PUBLICATION_BYTES_MAX: usize =
-    switchboard_engine::limits::WATCH_BYTES_MAX as usize;
+    switchboard_engine::internal::limits::WATCH_BYTES_MAX as usize;
 /// Maximum number of channels and patterns that a connection subscribes to.
 pub(crate) const RESP_SUBSCRIPTIONS_MAX: usize = 65_536;
 /// Maximum length of a channel. The channel of a key's events contains the key.

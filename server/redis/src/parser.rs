@@ -2,7 +2,7 @@
 //! Input may arrive in any pieces, and no declared length causes an allocation.
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use switchboard_engine::parse_integer;
+use switchboard_engine::internal::parse_integer;
 
 use crate::limits::{
     RESP_ARGUMENTS_MAX, RESP_COMMAND_BYTES_MAX, RESP_LINE_BYTES_MAX, RESP_SKIPPED_BYTES_MAX,

@@ -21,8 +21,8 @@ use std::{
 use bytes::{Bytes, BytesMut};
 use futures::{FutureExt as _, future::BoxFuture};
 use switchboard_api::limits::ITEMS_PER_BATCH_MAX;
-use switchboard_engine::parse_integer;
-use switchboard_node::{ValueCallError, limits::HOLD_PAUSE_MAX};
+use switchboard_engine::internal::parse_integer;
+use switchboard_node::limits::HOLD_PAUSE_MAX;
 use switchboard_process::budget::{Charge, ClientAccount};
 use switchboard_raft::executor::StepStop;
 use tokio::time::{Instant, Sleep, sleep};
@@ -254,12 +254,30 @@ impl CommandPipeline {
     }
 
     fn send(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if self.requests.is_empty() && self.server.store.replicas.check_serving().is_err() {
+            self.hold_first_steps();
+            return Poll::Ready(());
+        }
         self.requests.send(&mut self.queue, &self.server.store.values, self.order);
         if !self.requests.is_empty() {
             return self.poll_answer(context);
         }
         self.start_fallback();
         Poll::Ready(())
+    }
+
+    /// Until the cluster serves, this node does not know which keys one step can use.
+    fn hold_first_steps(&mut self) {
+        let server = self.server.clone();
+        let count = self.queue.first_steps().count();
+        let held = async move {
+            let replies = match server.hold_during_rise().await {
+                Ok(()) => Vec::new(),
+                Err(error) => vec![encode_error(error); count],
+            };
+            (FallbackAnswer::Replies(replies), ReplyRoom::unlimited())
+        };
+        self.phase = PipelinePhase::Fallback(held.boxed());
     }
 
     /// `None` unless the first step has to wait before it is sent again.
@@ -333,16 +351,7 @@ impl CommandPipeline {
         let unfit = self.queue.first_steps().take_while(|queued| queued.needs_fallback(placement));
         let steps =
             Vec::from_iter(unfit.take(ITEMS_PER_BATCH_MAX).map(|queued| queued.step.clone()));
-        // A node that is joining or founding a cluster does not know yet that the leader will run the
-        // step as a whole.
-        let has_parts =
-            steps.first().is_some_and(|step| step.calls().len() > 1 || step.keys().count() > 1);
-        let values = &self.server.store.values;
-        if has_parts && !placement.has_executors && !values.is_sure_of_no_executors() {
-            let error = values.check_format_supports_values().err();
-            let error = error.unwrap_or(ValueCallError::NoLeader);
-            self.queue.answer_first_steps(vec![encode_error(error.into())]);
-        } else if !steps.is_empty() {
+        if !steps.is_empty() {
             let replies = self.requests.replies.as_mut();
             let mut room = replies.map_or_else(ReplyRoom::unlimited, |it| it.open_room(true));
             let run = (self.run_fallback)(self.server.clone(), self.order, steps, room.may_wait());

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{FutureExt as _, future::BoxFuture};
-use switchboard_engine::ValueKey;
+use switchboard_engine::internal::ValueKey;
 
 use crate::{
     RespReply,
@@ -99,7 +99,12 @@ impl CommandPlan {
         &mut self,
         task: BoxFuture<'static, RespResult>,
     ) -> RespResult<()> {
-        self.push(PlannedWork::DatabaseTask(self.encode_result(task)))
+        let server = self.server.clone();
+        let held = async move {
+            server.hold_during_rise().await?;
+            task.await
+        };
+        self.push(PlannedWork::DatabaseTask(self.encode_result(Box::pin(held))))
     }
 
     fn encode_result(&self, task: BoxFuture<'static, RespResult>) -> BoxFuture<'static, Bytes> {

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::{Bytes, BytesMut};
-use switchboard_engine::parse_integer;
+use switchboard_engine::internal::parse_integer;
 
 /// The text of an error reply. Clients look at its first word.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,8 +2,8 @@
 
 use switchboard_api::limits::VALUE_BYTES_MAX;
 use switchboard_engine::{
-    FieldAction, Fields, KeyRouting, SortedSet, ValueInfo, ValueKind, ValueLimitError,
-    ValueOperation, ValueOutcome, ValueReply,
+    Fields, SortedSet, ValueInfo, ValueKind, ValueLimitError,
+    internal::{FieldAction, KeyRouting, ValueOperation, ValueOutcome, ValueReply},
 };
 use switchboard_node::{KeyPlacement, ValueCallError, ValueResult, ValueView};
 use switchboard_raft::limits::STEP_REPLY_BYTES_MAX;
@@ -30,9 +30,7 @@ pub(crate) const DATABASE_IN_TRANSACTION: RespError = RespError::fixed(
 
 /// For a step whose keys cannot be atomic together.
 pub(crate) fn refuse_several_keys(placement: KeyPlacement) -> RespError {
-    let reason = if !placement.has_executors {
-        "CROSSSLOT a step on several keys needs `switchboard cluster upgrade`"
-    } else if placement.routing == KeyRouting::HashTag {
+    let reason = if placement.routing == KeyRouting::HashTag {
         "CROSSSLOT with several shards, the keys of a step must be declared and have one {tag}"
     } else {
         "CROSSSLOT this cluster has several shards and no hash tags, so a step can use only one key"

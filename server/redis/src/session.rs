@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use switchboard_engine::ValueKey;
+use switchboard_engine::internal::ValueKey;
 use switchboard_node::{
     Scope, ValidApiKey, api_key_name, check_api_key, has_api_key, may_lack_api_key,
     note_refused_api_key,

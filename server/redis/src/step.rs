@@ -11,7 +11,7 @@ use std::{
 };
 
 use bytes::BytesMut;
-use switchboard_engine::{ValueKey, steps::NOT_ABSENT};
+use switchboard_engine::internal::{ValueKey, steps::NOT_ABSENT};
 use switchboard_node::{DataSelection, KeyPlacement, ValueView};
 use switchboard_raft::limits::SHORT_STEP_BYTES_MAX;
 

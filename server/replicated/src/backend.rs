@@ -3,7 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use switchboard_engine::{
-    AsyncValueWatch, BackendFuture, Command, Value, ValueBackend, ValueError, ValueKey, ValueReply,
+    AsyncValueWatch, Value, ValueError,
+    internal::{BackendFuture, Command, ValueBackend, ValueKey, ValueReply},
 };
 use switchboard_node::{CallTimer, RequestTarget, StoreNode};
 

@@ -16,7 +16,7 @@ use switchboard_admin::{
     limits::{FOUNDING_SURVEY_INTERVAL, FOUNDING_WARNING_INTERVAL},
 };
 use switchboard_api::v1::{IdentifyResponse, Member, NodeInfo};
-use switchboard_engine::{FORMAT_OLDEST, FormatFeature, META_GROUP};
+use switchboard_engine::internal::{FORMAT_OLDEST, META_GROUP};
 use switchboard_node::Replicas;
 use tokio::{sync::watch, time::sleep};
 
@@ -70,10 +70,11 @@ impl<'a> Formation<'a> {
         let own = self.admin().identity();
         let outsiders = self.ask(|peer| find_member(&own, peer.node_id).is_none()).await;
         check_directory(self.options, &own, &outsiders)?;
+        self.admin().allow_format_rise();
         let has_moved = self.has_left_old_address(&own).await;
         let is_moving = || has_moved && self.find_old_address().is_some();
         let ready = async {
-            while !self.replicas().supports(FormatFeature::Values) || is_moving() {
+            while is_moving() {
                 sleep(STATE_CHECK_INTERVAL).await;
             }
             self.server.ready().await;
@@ -148,10 +149,8 @@ impl<'a> Formation<'a> {
     fn explain_unready(&self) -> String {
         match self.server.node().peers.alarms().into_iter().next() {
             Some((_, alarm)) => alarm,
-            None if self.replicas().active_format() > FORMAT_OLDEST
-                && !self.replicas().supports(FormatFeature::Values) =>
-            {
-                "values need `switchboard cluster upgrade`".to_owned()
+            None if let Err(rising) = self.replicas().check_serving() => {
+                rising.message().to_owned()
             }
             None => "a shard has no leader, or this node is catching up".to_owned(),
         }

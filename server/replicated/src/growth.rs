@@ -3,9 +3,11 @@
 use std::{path::Path, sync::Arc};
 
 use switchboard_engine::{
-    DirectoryKind,
-    fs::{FileLock, RealFiles},
-    log::{Log, LogOpenError},
+    DirectoryKind, LogOpenError,
+    internal::{
+        fs::{FileLock, RealFiles},
+        log::Log,
+    },
 };
 use switchboard_node::Replicas;
 use switchboard_raft::{NodeOptions, RestoreError};

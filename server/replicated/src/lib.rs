@@ -12,9 +12,9 @@ mod supervisor;
 pub use switchboard_admin::backup_file::BackupFileError;
 #[doc(no_inline)]
 pub use switchboard_engine::{
-    AccessPolicy, AsyncValueWatch, AsyncValues, Batch, DeviceId, Directory, DirectoryError,
-    DirectoryKind, Expiry, MessageKind, UpdateExpiry, Value, ValueChange, ValueError, ValueEvent,
-    WrongDirectory, directory,
+    AsyncValueWatch, AsyncValues, Batch, DeviceId, Directory, DirectoryError, DirectoryKind,
+    Expiry, MessageKind, UpdateExpiry, Value, ValueChange, ValueError, ValueEvent, WrongDirectory,
+    directory, internal::AccessPolicy,
 };
 
 pub use self::{

@@ -7,7 +7,7 @@ use std::{
 };
 
 use switchboard_admin::{Admin, StoreFailure, StoreServer, StoreStartError, start_node};
-use switchboard_engine::fs::FileLock;
+use switchboard_engine::internal::fs::FileLock;
 use switchboard_node::StoreNode;
 use switchboard_sdk::{Client, ClientOptions};
 use switchboard_service::{Readiness, bind};

@@ -5,7 +5,10 @@ use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf};
 use serde::{Deserialize, Serialize};
 use switchboard_admin::limits::{REPLACE_AFTER, REPLACE_AFTER_MIN};
 use switchboard_api::{limits as contract, v1, validate};
-use switchboard_engine::{AccessPolicy, Formats, Rules};
+use switchboard_engine::{
+    Rules,
+    internal::{AccessPolicy, Formats},
+};
 use switchboard_http::decode_hex;
 use switchboard_node::Scope;
 use switchboard_process::{

@@ -13,7 +13,7 @@ use switchboard_admin::{
     founding::{FoundingStep, PeerConflict, check_new_node},
 };
 use switchboard_api::v1;
-use switchboard_engine::FORMAT_OLDEST;
+use switchboard_engine::internal::FORMAT_OLDEST;
 use switchboard_process::limits::WAIT_NOTICE_DELAY;
 use tokio::time::sleep;
 

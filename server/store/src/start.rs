@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use switchboard_admin::{ServerOptions, StoreServer, StoreStartError, start_node};
 use switchboard_engine::{
     Clock, SystemClock,
-    fs::{Files, RealFiles},
+    internal::fs::{Files, RealFiles},
 };
 use switchboard_http::{LocalAccess, http_router};
 use switchboard_messaging::MessagingOptions;
@@ -125,6 +125,7 @@ async fn launch(
         server.shutdown().await;
         return Err(StoreStartError::cannot_serve(error));
     }
+    server.admin().allow_format_rise();
     Ok(server)
 }
 

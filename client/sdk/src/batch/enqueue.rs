@@ -17,7 +17,8 @@ use switchboard_api::v1::{
 use tokio::time::Instant;
 
 use crate::{
-    ClientOptions, Error, error,
+    error::{self, Error},
+    options::ClientOptions,
     retries::{AttemptContext, FailedAttempt, Retries, RetryBudget, ShardMapChanges},
 };
 

@@ -15,8 +15,8 @@ use tokio::time::Instant;
 
 use super::user_of;
 use crate::{
-    Error,
     core::ClientCore,
+    error::Error,
     nodes::{NodeClient, PlainLocation, QueuedClaim, UnaryQueues},
     queue::ItemQueue,
     retries::RetryPolicy::{AfterFailure, WhenSlow},

@@ -9,7 +9,7 @@ use switchboard_api::v1;
 use tokio::sync::watch;
 
 use super::Client;
-use crate::Lane;
+use crate::lane::Lane;
 
 /// The cell in which a user lives.
 impl Client {

@@ -16,8 +16,9 @@ use tokio::sync::oneshot;
 
 use super::Client;
 use crate::{
-    Error, Lane,
     batch::{NodeBatch, ResultMerge, enqueue_with_retries, split_by_node, user_of},
+    error::Error,
+    lane::Lane,
     nodes::NodeClient,
     queue::{BatchTicket, EnqueueCall, ItemResults},
     retries::RetryPolicy::{IfNotExecuted, WhenSlow},

@@ -11,7 +11,7 @@ use switchboard_transport::new_request_number;
 
 use super::Client;
 use crate::{
-    Error,
+    error::Error,
     retries::RetryPolicy::{AfterFailure, IfNotExecuted},
 };
 
@@ -162,9 +162,8 @@ impl Client {
 
     /// Ends a rebalance. The moves that have begun continue.
     pub async fn end_rebalance(&self) -> Result<(), Error> {
-        // A release before 0.6.0 would abort the move of the named shard.
         let request = v1::AbortMoveRequest {
-            shard: u32::MAX,
+            shard: 0,
             ends_only_rebalance: true,
             request_id: new_request_number(),
         };

@@ -18,10 +18,11 @@ use tokio::time::timeout;
 
 use super::Client;
 use crate::{
-    Error, LocatedView, SessionWatch,
-    batch::{locate_users, user_of},
+    batch::{LocatedView, locate_users, user_of},
+    error::Error,
     nodes::NodeClient,
     retries::RetryPolicy::WhenSlow,
+    watch::SessionWatch,
 };
 
 /// The result of [`Client::locate`].

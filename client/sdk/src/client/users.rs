@@ -11,8 +11,8 @@ use switchboard_transport::new_request_id;
 
 use super::Client;
 use crate::{
-    Error,
     batch::user_of,
+    error::Error,
     retries::RetryPolicy::{AfterFailure, IfNotExecuted, WhenSlow},
 };
 

@@ -11,8 +11,7 @@ use switchboard_engine::AsyncValues;
 
 use super::Client;
 use crate::{
-    Error,
-    error::{self, NO_ANSWER},
+    error::{self, Error, NO_ANSWER},
     retries::RetryPolicy::WhenSlow,
     value_backend::scan_page,
     watch::ValueWatch,

@@ -3,12 +3,12 @@
 use std::{collections::BTreeMap, fmt};
 
 use switchboard_api::v1::ShardMapResponse;
-use switchboard_engine::planted::PlantedBug;
+use switchboard_engine::internal::planted::PlantedBug;
 
 /// A client takes each node that names its cluster for one that serves.
 const EVERY_MEMBER_SERVES: PlantedBug = PlantedBug("every-member-serves");
 
-/// The ids in a shard map. Nodes of release 0.7.0 send none.
+/// The ids in a shard map.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ClusterIds {
     pub(super) cluster: String,
@@ -21,14 +21,10 @@ impl ClusterIds {
         Self { cluster: map.cluster_id.clone(), system: map.system_id.clone() }
     }
 
-    pub(super) fn is_missing(&self) -> bool {
-        self.cluster.is_empty()
-    }
-
-    /// A missing id matches any, and so do the ids of two cells of one system.
+    /// The ids of two cells of one system match too.
     pub(super) fn matches(&self, other: &Self) -> bool {
         let is_same_system = !self.system.is_empty() && self.system == other.system;
-        self.is_missing() || other.is_missing() || self.cluster == other.cluster || is_same_system
+        self.cluster == other.cluster || is_same_system
     }
 }
 
@@ -55,10 +51,10 @@ pub(crate) enum AddressAnswer {
 impl AddressAnswer {
     pub(super) fn from_map(map: &ShardMapResponse) -> Self {
         let ids = ClusterIds::from_map(map);
-        if map.is_removed {
-            Self::Removed(ids)
-        } else if map.shards == 0 && ids.is_missing() {
+        if ids.cluster.is_empty() {
             Self::NoCluster
+        } else if map.is_removed {
+            Self::Removed(ids)
         } else if map.is_unavailable && !EVERY_MEMBER_SERVES.is_planted() {
             Self::Unavailable(ids)
         } else {

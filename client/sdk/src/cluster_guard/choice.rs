@@ -7,7 +7,7 @@ mod tests;
 use std::{collections::BTreeSet, time::Duration};
 
 use switchboard_api::v1::ShardMapResponse;
-use switchboard_engine::planted::PlantedBug;
+use switchboard_engine::internal::planted::PlantedBug;
 use tokio::time::Instant;
 
 use super::{
@@ -125,9 +125,7 @@ impl ClusterChoice {
         if !self.own.as_ref().is_some_and(|own| own.matches(&ids)) {
             return;
         }
-        if !ids.is_missing() {
-            self.own = Some(ids);
-        }
+        self.own = Some(ids);
         for former in self.members.iter().filter(|address| !members.contains(address)) {
             self.remembered.remove(former);
         }

@@ -10,7 +10,8 @@ use tracing::debug;
 
 use super::{AnyResponse, ClientCore, OutgoingCall};
 use crate::{
-    Error, Lane, error,
+    error::{self, Error},
+    lane::Lane,
     limits::HOLD_MAX,
     nodes::NodeClient,
     retries::{AttemptContext, FailedAttempt, FailureKind, RetryPolicy},
@@ -164,7 +165,7 @@ impl RoutedCall<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{ClientOptions, observed_health::broken_connection};
+    use crate::{observed_health::broken_connection, options::ClientOptions};
 
     #[tokio::test]
     async fn a_call_for_a_seed_is_not_retried_at_a_node_of_the_shard_map() {

@@ -10,7 +10,7 @@ use tonic::Streaming;
 
 use super::{AnyResponse, CallTarget, ClientCore, OutgoingCall, UnaryMethod, attempt::RoutedCall};
 use crate::{
-    Error,
+    error::Error,
     nodes::WatchStream,
     retries::{AttemptContext, CallOutcome, Retries, RetryPolicy},
 };

@@ -16,7 +16,7 @@ use tracing::{debug, warn};
 
 use super::ClientCore;
 use crate::{
-    Lane,
+    lane::Lane,
     nodes::{NodeClient, OtherCell, ShardRoutes},
     observed_health::ObservedHealth,
 };

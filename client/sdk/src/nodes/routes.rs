@@ -12,11 +12,11 @@ use switchboard_api::{
     shard_of,
     v1::{CellRoute, ShardMapResponse},
 };
-use switchboard_engine::planted::PlantedBug;
+use switchboard_engine::internal::planted::PlantedBug;
 use tokio::time::Instant;
 
 use super::NodeClient;
-use crate::{Lane, observed_health::Reachability};
+use crate::{lane::Lane, observed_health::Reachability};
 
 /// A client keeps asking the first node, whichever leads or fails.
 const FIRST_NODE_ONLY: PlantedBug = PlantedBug("first-node-only");
@@ -281,7 +281,8 @@ pub(crate) mod test_routes {
 
     use super::*;
     use crate::{
-        Alarms, ClientOptions, cluster_guard::ClusterGuard, observed_health::ObservedHealth,
+        alarms::Alarms, cluster_guard::ClusterGuard, observed_health::ObservedHealth,
+        options::ClientOptions,
     };
 
     pub(crate) fn node(address: &str) -> Arc<NodeClient> {

@@ -14,7 +14,7 @@ use switchboard_transport::RequestQueue;
 use tokio::{sync::SetOnce, time::Instant};
 
 use crate::{
-    Error, error,
+    error::{self, Error},
     limits::{COALESCED_BYTES_MAX, QUEUE_BYTES_MAX},
 };
 

@@ -28,7 +28,11 @@ use tonic::{Status, client::Grpc, transport::Channel};
 use tracing::debug;
 
 use super::{CallQueue, batches::BatchList};
-use crate::{Error, error, holding::held_for, observed_health::ObservedHealth};
+use crate::{
+    error::{self, Error},
+    holding::held_for,
+    observed_health::ObservedHealth,
+};
 
 /// Requests of one stream in flight. At this limit, further items wait in the queue, and are
 /// later coalesced into larger requests.

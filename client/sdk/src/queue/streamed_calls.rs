@@ -16,7 +16,7 @@ use switchboard_api::{
 
 use super::{CallSize, ItemResults, StreamedCall};
 use crate::{
-    Error,
+    error::Error,
     limits::{ENQUEUE_STREAM_ITEMS_MAX, QUEUE_ITEMS_MAX},
 };
 

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, ops::Add, time::Duration};
 
-use switchboard_engine::suspended_time;
+use switchboard_engine::internal::suspended_time;
 use tokio::time::{Instant, sleep_until};
 
 /// Renewals sent during one lease.

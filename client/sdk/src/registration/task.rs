@@ -27,7 +27,11 @@ use super::{
     lease_clock::{LeaseClock, LeaseTime},
 };
 use crate::{
-    Error, core::ClientCore, error, holding::held_for, limits::HOLD_MAX, nodes::NodeClient,
+    core::ClientCore,
+    error::{self, Error},
+    holding::held_for,
+    limits::HOLD_MAX,
+    nodes::NodeClient,
     retries::RetryPolicy,
 };
 

@@ -11,8 +11,9 @@ use tokio::{
 };
 
 use crate::{
-    Client, Error, PerLane,
-    error::{self, no_answer},
+    client::Client,
+    error::{self, Error, no_answer},
+    lane::PerLane,
     retries::Retries,
     session_calls::SessionCalls,
 };

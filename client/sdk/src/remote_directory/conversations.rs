@@ -20,8 +20,7 @@ use tokio::{sync::oneshot, time::Instant};
 
 use super::connector::StoreConnector;
 use crate::{
-    Error,
-    error::{self, check_answered},
+    error::{self, Error, check_answered},
     limits::UNSENT_BYTES_MAX,
     queue::{BatchTicket, EnqueueCall, ItemResults},
     retries::Retries,

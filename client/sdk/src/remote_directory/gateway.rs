@@ -1,6 +1,8 @@
 //! A gateway of the directory: its claims and releases. `registration_task` keeps it registered.
 
+mod event_source;
 mod registration_task;
+mod session_events;
 
 use std::sync::Arc;
 
@@ -9,9 +11,13 @@ use switchboard_api::{
     v1::{ItemStatus, claim_request, claim_response, register_request::Kind, release_request},
 };
 use switchboard_engine::{
-    DirectoryError, Session, TabRefusal,
-    directory::backend::{
-        ClaimResult, ConnectionClaim, ConnectionTable, DirectoryFuture, GatewayBackend,
+    DirectoryError, Session,
+    internal::{
+        TabRefusal,
+        directory_backend::{
+            ClaimKind, ClaimResult, ConnectionClaim, ConnectionTable, DirectoryFuture,
+            GatewayBackend,
+        },
     },
 };
 use switchboard_wire::encode_device;
@@ -19,8 +25,8 @@ use tokio::{sync::watch, time::timeout};
 
 use super::connector::{StoreConnector, unexpected_status};
 use crate::{
-    Error, Load, Registration,
-    error::{self, check_answered},
+    error::{self, Error, check_answered},
+    registration::{Load, Registration},
     session_calls::{PendingClaim, SessionClaim},
 };
 
@@ -113,10 +119,17 @@ impl RemoteGateway {
 
 fn encode_claim(claim: &ConnectionClaim<'_>) -> claim_request::Item {
     let mut device = encode_device(claim.device.clone());
-    let tab_number = if claim.is_shared { std::mem::take(&mut device.device) } else { 0 };
+    let mut tab_number = 0;
+    let mut resumed_tab_number = 0;
+    match claim.kind {
+        ClaimKind::Exclusive => {}
+        ClaimKind::NewTab => tab_number = std::mem::take(&mut device.device),
+        ClaimKind::ResumedTab => resumed_tab_number = std::mem::take(&mut device.device),
+    }
     claim_request::Item {
         device: Some(device),
         tab_number,
+        resumed_tab_number,
         connection_id: claim.connection_id,
         token_issued_at_ms: claim.issued_at_ms,
         push_token: claim.push_token.to_owned(),
@@ -128,15 +141,12 @@ fn decode_tab_refusal(refusal: claim_response::TabRefusal) -> Result<ClaimResult
     use claim_response::TabRefusal as Encoded;
     match refusal {
         Encoded::NumberTaken => Ok(ClaimResult::NoTab(TabRefusal::NumberTaken)),
+        Encoded::NotResumable => Ok(ClaimResult::NoTab(TabRefusal::NotResumable)),
         Encoded::UserHasKeys => Ok(ClaimResult::NoTab(TabRefusal::UserHasKeys)),
         Encoded::TooManyDevices => Ok(ClaimResult::NoTab(TabRefusal::TooManyDevices)),
-        // A node of release 0.7.0 gives no reason.
-        Encoded::ClusterUpgradeNeeded | Encoded::Unspecified => Err(DirectoryError::Rejected {
-            reason: reasons::FORMAT_TOO_OLD.to_owned(),
-            message: "a shared connection needs storage format 10: upgrade all nodes, and run \
-                      `switchboard cluster upgrade`"
-                .to_owned(),
-        }),
+        Encoded::ClusterUpgradeNeeded | Encoded::Unspecified => {
+            Err(unexpected_status(ItemStatus::Invalid))
+        }
     }
 }
 
@@ -151,7 +161,7 @@ impl GatewayBackend for RemoteGateway {
 
     fn claim(&self, claim: ConnectionClaim<'_>) -> DirectoryFuture<'_, ClaimResult> {
         let item = encode_claim(&claim);
-        let ConnectionClaim { device, is_shared, connection_id, .. } = claim;
+        let ConnectionClaim { device, kind, connection_id, .. } = claim;
         Box::pin(async move {
             let pending = PendingClaim::new(self.store.calls_for(&device.user));
             let attempt = || self.claim_once(item.clone(), &pending);
@@ -174,7 +184,13 @@ impl GatewayBackend for RemoteGateway {
                     connected_at_ms: 0,
                 })),
                 ItemStatus::Fenced => Ok(ClaimResult::Revoked),
-                ItemStatus::Invalid if is_shared => decode_tab_refusal(claimed.tab_refusal()),
+                // A node of release 0.8.0 gives no reason.
+                ItemStatus::Invalid if kind == ClaimKind::ResumedTab => {
+                    Ok(ClaimResult::NoTab(TabRefusal::NotResumable))
+                }
+                ItemStatus::Invalid if kind == ClaimKind::NewTab => {
+                    decode_tab_refusal(claimed.tab_refusal())
+                }
                 ItemStatus::Invalid => Ok(ClaimResult::TooManyDevices),
                 _ if claimed.is_overtaken => Err(DirectoryError::Unavailable {
                     message: "the device has connected again while this login waited".to_owned(),

@@ -13,8 +13,7 @@ use tokio::time::Instant;
 
 use super::connector::StoreConnector;
 use crate::{
-    Error,
-    error::check_answered,
+    error::{Error, check_answered},
     nodes::PlainLocation,
     queue::{BatchTicket, CallSize, LocateParameters},
 };
@@ -68,8 +67,7 @@ impl StoreConnector {
         self.add_names(user, self.try_locate(user).await?).await
     }
 
-    /// Asks for the names that an answer lacks. Nodes up to release 0.6.0 send none, and a node may not
-    /// have heard of a new gateway yet.
+    /// Asks for the names that an answer lacks. A node may not have heard of a new gateway yet.
     async fn add_names(
         &self,
         user: &Bytes,

@@ -10,7 +10,6 @@
 //! A stream is never resumed. Each new one names all users once, so it can be at any node.
 
 mod look_up_queue;
-mod old_node;
 mod table;
 
 use std::{
@@ -30,10 +29,8 @@ use switchboard_api::{
 };
 use switchboard_engine::{
     DirectoryError,
-    directory::{
-        DeviceSession,
-        backend::{ChangedUsers, PresenceBackend},
-    },
+    directory::DeviceSession,
+    internal::directory_backend::{ChangedUsers, PresenceBackend},
 };
 use switchboard_transport::{RequestSource, open_stream};
 use tokio::{
@@ -41,11 +38,14 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 use tokio_util::sync::DropGuard;
-use tonic::{Code, Status};
+use tonic::Status;
 
-use self::{look_up_queue::LookUpJob, old_node::OldNodeWatch, table::PresenceTable};
+use self::{look_up_queue::LookUpJob, table::PresenceTable};
 use super::{connector::StoreConnector, look_ups::NamedSession};
-use crate::{Error, error, nodes::NodeClient};
+use crate::{
+    error::{self, Error},
+    nodes::NodeClient,
+};
 
 /// The pause before a failed look-up of a watched user is repeated.
 const WATCH_LOOK_UP_PAUSE: Duration = Duration::from_millis(250);
@@ -146,7 +146,6 @@ impl SharedPresence {
         self.table.with_queue(|table| table.is_empty())
     }
 
-    /// Keeps a stream open while a user is watched. Does not return.
     /// Forgets the stream and the look-ups that a panic has dropped.
     fn recover(&self) {
         self.table.end_stream(PresenceTable::end_stream);
@@ -155,6 +154,7 @@ impl SharedPresence {
         });
     }
 
+    /// Keeps a stream open while a user is watched. Does not return.
     async fn keep_following(&self) {
         loop {
             while self.has_no_user() {
@@ -223,13 +223,8 @@ impl SharedPresence {
         let wait_max = self.store.client.core().attempt_timeout();
         let slot = node.watches.take_slot();
         let mut service = PresenceServiceClient::new(slot.channel());
-        match open_stream(wait_max, service.watch(self.table.begin_stream())).await {
-            Ok(responses) => Ok(slot.hold_for(responses).boxed()),
-            Err(status) if status.code() == Code::Unimplemented => {
-                Ok(OldNodeWatch::start(node.clone(), self.table.begin_stream(), wait_max))
-            }
-            Err(status) => Err(status),
-        }
+        let responses = open_stream(wait_max, service.watch(self.table.begin_stream())).await?;
+        Ok(slot.hold_for(responses).boxed())
     }
 
     /// Locates the users that may have changed. Does not return.

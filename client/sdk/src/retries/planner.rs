@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{AttemptContext, CallOutcome};
-use crate::{Error, error};
+use crate::error::{self, Error};
 
 /// How often one call may move on from a lost node without a token of the retry budget. Five replicas
 /// survive the loss of two.

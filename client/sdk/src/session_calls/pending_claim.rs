@@ -5,12 +5,12 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use prost::Message as _;
 use switchboard_api::v1::{ItemStatus, claim_response};
-use switchboard_engine::planted::PlantedBug;
+use switchboard_engine::internal::planted::PlantedBug;
 use tokio::time::Instant;
 
 use super::{ClaimId, SessionCalls, SessionClaim};
 use crate::{
-    Error,
+    error::Error,
     nodes::QueuedClaim,
     queue::{BatchTicket, CallSize, ItemResults},
 };
@@ -96,7 +96,7 @@ impl ClaimAttempt {
         let attempt_ends = async move { drop(ticket.wait().await) };
         let ((), cancelled) = tokio::join!(attempt_ends, calls.cancel_claim(&claim));
         if cancelled != Ok(ItemStatus::Ok) {
-            calls.search_and_release(&claim).await;
+            tracing::debug!(?cancelled, "claim not cancelled");
         }
     }
 }

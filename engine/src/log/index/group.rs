@@ -10,7 +10,7 @@ use super::super::frame::LogPlace;
 use super::super::group_state::GroupState;
 use super::super::limits::RECORD_HEADER_BYTES;
 use super::super::record::{GroupChange, split_payload};
-use crate::{EntryPayload, LogId};
+use crate::log::{EntryPayload, LogId};
 
 /// Value of [`IndexedEntry::segment`] for an entry that is not written yet.
 pub(super) const UNWRITTEN: u64 = 0;

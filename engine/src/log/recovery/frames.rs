@@ -24,7 +24,7 @@ use super::{
     segments::FoundSegment,
     torn_tail::{LogEnd, check_log_end},
 };
-use crate::{GroupId, LogId};
+use crate::log::{GroupId, LogId};
 
 /// The records of a segment. Their CRCs and fields are valid, but they may contradict the records
 /// of older segments.

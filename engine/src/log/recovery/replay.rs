@@ -11,7 +11,7 @@ use super::directory::LogDirectory;
 use super::frames::{RecordRun, SegmentRecords};
 use super::segments::FoundSegment;
 use super::torn_tail::LogEnd;
-use crate::LogId;
+use crate::log::LogId;
 
 pub(super) struct LogReplay<'a> {
     directory: &'a LogDirectory<'a>,

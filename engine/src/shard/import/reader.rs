@@ -6,15 +6,16 @@ use bytes::Bytes;
 
 use super::super::{CheckpointError, ImportError, export};
 use crate::{
-    BodyError, DecodeError, GroupId,
     budget::count_record,
-    codec::ByteReader,
+    codec::{ByteReader, DecodeError},
     limits::USERS_SECTION_BYTES,
+    log::GroupId,
     state::{
         GroupHeader, MessageLocation, QueuedMessage, ReplicatedState, UserDecodeContext,
         UserRecord, decode_users,
     },
     storage::{
+        body_files::BodyError,
         sections::SectionReader,
         state_sections::{StateLoadError, StateLoader, USERS},
         value_sections::{VALUES, decode_values, fill_values, move_value},

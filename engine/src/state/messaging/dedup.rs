@@ -37,9 +37,9 @@ pub(crate) use id_queue::{DedupEntry, IdQueue};
 use id_table::IdTable;
 
 use crate::{
-    DeviceId, FORMAT_LISTED_DEVICES,
     budget::count_record,
-    command::{Enqueue, Rules},
+    command::{DeviceId, Enqueue, Rules},
+    format::FORMAT_LISTED_DEVICES,
     limits::{DEDUP_SLICES, DEDUP_SWEEP_ENTRY, DEDUP_SWEEP_ID},
 };
 

@@ -12,9 +12,11 @@ use super::{
     users::{DeviceKeys, KeyClaim, MailboxHistory, QueuedMessage, StoredDeviceList},
 };
 use crate::{
-    DeviceId, FORMAT_ACCESS,
-    command::{ClaimKey, PublishKeys, RecordRef, SetDeviceList, SetListedDevices},
-    reply::{ClaimedKey, CommandStatus, KeyClaimReply},
+    command::{
+        ClaimKey, ClaimedKey, CommandStatus, DeviceId, KeyClaimReply, PRIMARY_DEVICE, PublishKeys,
+        RecordRef, SetDeviceList, SetListedDevices,
+    },
+    format::replayed::FORMAT_ACCESS,
     state::ApplyContext,
 };
 
@@ -57,7 +59,10 @@ impl ShardDeviceKeys<'_> {
             if !user.view().has_device(number) || tabs::is_tab(user.view(), number) {
                 return CommandStatus::Invalid;
             }
-            tabs::for_each_tab(user, |tab| tabs::end_tab(tab, context, &command.device.user));
+            tabs::for_each_tab(user, |tab| tabs::remove_tab(tab, context, &command.device.user));
+            if number == PRIMARY_DEVICE {
+                user.mark_primary_as_used();
+            }
             let mut device = user.device_or_insert(number);
             let old = device.view().keys();
             // A repeated command must not make assigned keys available again.
@@ -156,7 +161,7 @@ impl ShardDeviceKeys<'_> {
             let device = DeviceId::new(Bytes::copy_from_slice(user), number);
             logins.is_revoked(&device, signed_at_ms)
         };
-        numbers.retain(|number| is_revoked(*number) && !is_revoked(crate::ALL_DEVICES));
+        numbers.retain(|number| is_revoked(*number) && !is_revoked(crate::command::ALL_DEVICES));
         numbers
     }
 

@@ -8,27 +8,58 @@
 //! | *unlinked*: has keys, and is not listed | no | no | makes room |
 //! | has no keys, and is not listed | no | yes | makes room if nothing waits for it |
 //! | primary, not listed, and has not logged in | no | no | |
+//!
+//! Without a list, every device gets them, except an *unused* primary device. That is one whose user
+//! began with another device. It becomes used by a login, a tab or keys, and when no other device is left.
 
 use smallvec::SmallVec;
 
 use super::{
-    tabs::find_oldest_tab,
+    tabs::find_dispensable_tab,
     user_map::{DeviceView, UserView},
     users::Mailbox,
 };
-use crate::{MessageKind, PRIMARY_DEVICE, Rules, limits::UNLINKED_DEVICE_IDLE_MS};
+use crate::{
+    command::{MessageKind, PRIMARY_DEVICE, Rules},
+    limits::UNLINKED_DEVICE_IDLE_MS,
+};
 
-/// Whether a device gets a message for all devices of its user. `is_for_list`: the message was
-/// encrypted for the listed devices. A tab gets only copies.
-pub(super) fn is_receiver(device: DeviceView<'_>, is_for_list: bool) -> bool {
+/// The stored devices that get a message for all devices. `is_for_list`: the message was encrypted for
+/// the listed devices.
+#[inline]
+pub(super) fn list_receivers(user: UserView<'_>, is_for_list: bool) -> SmallVec<[u16; 16]> {
+    let receivers = user.devices().filter(|it| is_receiver(*it, is_for_list));
+    receivers.map(DeviceView::number).filter(|number| !is_skipped(user, *number)).collect()
+}
+
+fn is_skipped(user: UserView<'_>, number: u16) -> bool {
+    number == PRIMARY_DEVICE && user.skips_primary()
+}
+
+/// A tab gets only copies.
+fn is_receiver(device: DeviceView<'_>, is_for_list: bool) -> bool {
     if device.is_tab() {
         return false;
     }
     !device.is_unlisted() || (!is_for_list && !device.has_keys() && device.last_seen_ms() > 0)
 }
 
-/// The tab that has to end before `number` can be claimed: the one that holds this number, or the
-/// oldest one at the limit of devices.
+/// True if the shard knows of any device that the user has used. It forgets a primary device for which
+/// nothing is stored.
+pub(super) fn has_used_device(user: UserView<'_>, now_ms: u64) -> bool {
+    user.devices().any(|device| {
+        if device.is_tab() {
+            !device.is_expired_tab(now_ms)
+        } else if device.number() == PRIMARY_DEVICE {
+            device.last_seen_ms() > 0 || device.has_keys() || device.has_push_token()
+        } else {
+            !device.is_erased()
+        }
+    })
+}
+
+/// The tab that has to end before `number` can be claimed: the one that holds this number, or
+/// another one at the limit of devices.
 #[inline]
 pub(super) fn find_tab_to_replace<'a>(
     user: UserView<'a>,
@@ -41,7 +72,7 @@ pub(super) fn find_tab_to_replace<'a>(
     if user.has_device(number) || user.device_count() < usize::from(rules.devices_max) {
         return None;
     }
-    find_oldest_tab(user)
+    find_dispensable_tab(user)
 }
 
 /// The devices that a claim removes. It decides first, so that the user keeps a record meanwhile.
@@ -107,19 +138,21 @@ impl DeviceRemovals {
         idle.min_by_key(|device| device.last_seen_ms()).map(DeviceView::number)
     }
 
-    /// The messages for all devices that wait for a primary device that has not logged in, and that
-    /// no remaining device has acknowledged. They stay for the primary device too, because the shard may
-    /// have forgotten its last login.
-    pub(super) fn messages_for_first_device(&self, user: UserView<'_>) -> Mailbox {
+    /// The messages for all devices that no remaining device has acknowledged, if the primary device has
+    /// not logged in. Those of the primary device stay there too, because the shard may have forgotten
+    /// its last login.
+    pub(super) fn messages_for_new_device(&self, user: UserView<'_>) -> Mailbox {
         let mut mailbox = Mailbox::default();
-        let Some(first) = self.remaining(user).next() else { return mailbox };
-        if first.number() != PRIMARY_DEVICE || first.last_seen_ms() != 0 || first.has_keys() {
+        let receivers = || self.remaining(user).filter(move |it| !is_skipped(user, it.number()));
+        let Some(first) = receivers().next() else { return mailbox };
+        let is_new_primary =
+            first.number() == PRIMARY_DEVICE && first.last_seen_ms() == 0 && !first.has_keys();
+        if !is_new_primary && !user.skips_primary() {
             return mailbox;
         }
         for message in first.mailbox().iter() {
-            let is_for_all =
-                message.kind() == MessageKind::Content && !message.is_for_primary_alone();
-            let mut others = self.remaining(user).skip(1);
+            let is_for_all = message.kind() == MessageKind::Content && !message.is_for_one_device();
+            let mut others = receivers().skip(1);
             if is_for_all && others.all(|it| it.mailbox().get(message.seq()).is_some()) {
                 mailbox.push(*message);
             }

@@ -1,10 +1,13 @@
-//! Keeps the [`MailboxHistory`](crate::MailboxHistory) of a device: what it has acknowledged or lost.
+//! Keeps the [`MailboxHistory`](crate::state::MailboxHistory) of a device: what it has acknowledged or lost.
 
 use super::{
     user_map::{DeviceView, DeviceWriter},
     users::QueuedMessage,
 };
-use crate::{Ack, FORMAT_LISTED_DEVICES, MessageKind, Rules};
+use crate::{
+    command::{Ack, MessageKind, Rules},
+    format::replayed::FORMAT_LISTED_DEVICES,
+};
 
 /// False if the device has no keys, or if the shard's `format` has no histories.
 #[inline]

@@ -17,19 +17,25 @@ use super::{
     mailboxes::ShardMailboxes,
     revocations::{Revocation, RevocationCause, Revocations},
     sessions::ShardSessions,
+    tabs,
     user_map::{DeviceWriter, UserMap, UserView},
     users::Mailbox,
 };
 use crate::{
-    ALL_DEVICES, DeviceId, PRIMARY_DEVICE, Session, ShardRange, ValueKey,
-    command::{Claim, ClaimWithToken, Erase, Revoke},
-    format::{FORMAT_LASTING_REVOCATIONS, FORMAT_UNLIMITED_REVOCATIONS, FORMAT_USER_TOKENS},
+    command::{
+        ALL_DEVICES, Claim, ClaimReply, ClaimWithToken, CommandStatus, DeviceId, Erase, EraseReply,
+        PRIMARY_DEVICE, Reply, ResumeTab, Revoke, RevokeReply, Session,
+    },
+    format::{
+        FORMAT_USER_TOKENS,
+        replayed::{FORMAT_LASTING_REVOCATIONS, FORMAT_UNLIMITED_REVOCATIONS},
+    },
     limits::{EXPIRED_REVOCATIONS_PER_ENTRY, REVOCATIONS_MAX},
-    reply::{ClaimReply, CommandStatus, EraseReply, Reply, RevokeReply},
-    state::{ApplyContext, GroupHeader, values::ValueState},
+    state::{ApplyContext, GroupHeader, ShardRange, values::ValueState},
+    value::ValueKey,
 };
 
-/// The result of [`Shard::revoked_sessions`](crate::Shard::revoked_sessions).
+/// The result of [`Shard::revoked_sessions`](crate::shard::Shard::revoked_sessions).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RevokedSessions {
     /// The revoked sessions, which the caller must close and release.
@@ -82,18 +88,44 @@ impl ShardLogins<'_> {
         scope: TokenScope,
         mailboxes: &ShardMailboxes<'_>,
     ) -> Reply {
-        let ClaimWithToken { claim, token_issued_at_ms } = command;
+        self.answer_refused_or_repeated_tab(command, scope, mailboxes).unwrap_or_else(|| {
+            let claimed = self.sessions().claim_tab(context, &command.claim);
+            claimed.map_or_else(Reply::TabRefused, Reply::Claimed)
+        })
+    }
+
+    #[inline(never)]
+    pub(in crate::state) fn resume_tab(
+        &self,
+        context: &ApplyContext,
+        command: &ResumeTab,
+        mailboxes: &ShardMailboxes<'_>,
+    ) -> Reply {
+        let scope = if command.has_user_token { TokenScope::User } else { TokenScope::Device };
+        self.answer_refused_or_repeated_tab(&command.login, scope, mailboxes).unwrap_or_else(|| {
+            let resumed = self.sessions().resume_tab(context, &command.login.claim);
+            resumed.map_or_else(Reply::TabRefused, Reply::Claimed)
+        })
+    }
+
+    /// The reply to a tab's claim whose token is revoked, or which has its session already.
+    fn answer_refused_or_repeated_tab(
+        &self,
+        login: &ClaimWithToken,
+        scope: TokenScope,
+        mailboxes: &ShardMailboxes<'_>,
+    ) -> Option<Reply> {
+        let ClaimWithToken { claim, token_issued_at_ms } = login;
         let primary = DeviceId::new(claim.device.user.clone(), PRIMARY_DEVICE);
         if *token_issued_at_ms > 0 && self.refuses_token(&primary, *token_issued_at_ms, scope) {
-            return Reply::Claimed(ClaimReply::refused(CommandStatus::Fenced));
+            return Some(Reply::Claimed(ClaimReply::refused(CommandStatus::Fenced)));
+        }
+        if claim.connection_id == 0 {
+            return None;
         }
         // Otherwise a repeat would find its number taken, and the gateway would open a second tab.
-        if claim.connection_id != 0
-            && let Some(first) = self.answer_repeated_claim(claim, mailboxes)
-        {
-            return Reply::Repeat(Box::new(Reply::Claimed(first)));
-        }
-        self.sessions().claim_tab(context, claim).map_or_else(Reply::TabRefused, Reply::Claimed)
+        let first = self.answer_repeated_claim(claim, mailboxes)?;
+        Some(Reply::Repeat(Box::new(Reply::Claimed(first))))
     }
 
     pub(crate) fn answer_repeated_claim(
@@ -137,7 +169,7 @@ impl ShardLogins<'_> {
     ) -> RevokeReply {
         let has_causes = context.has_format(FORMAT_LASTING_REVOCATIONS);
         let cause = if has_causes { cause } else { RevocationCause::Erasure };
-        let device = self.sessions().find_login_device(&command.device);
+        let device = self.sessions().find_login_device(&command.device, context.now_ms);
         let Some(sessions) = self.add_revocation(context, &device, cause) else {
             return RevokeReply::refused(CommandStatus::Overloaded);
         };
@@ -220,6 +252,11 @@ impl ShardLogins<'_> {
         let sessions = self.sessions_claimed_before(device, position);
         if is_unlimited {
             self.mark_as_revoked(&sessions);
+        }
+        if [ALL_DEVICES, PRIMARY_DEVICE].contains(&device.device) {
+            self.users.write(&device.user, |user| {
+                tabs::forbid_resuming_for(user, context, PRIMARY_DEVICE);
+            });
         }
         Some(sessions)
     }

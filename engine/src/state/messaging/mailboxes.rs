@@ -30,10 +30,10 @@ use super::{
     users::Mailbox,
 };
 use crate::{
-    AccessPolicy, PRIMARY_DEVICE, Rules,
-    command::{Ack, Purge},
+    command::{
+        AccessPolicy, Ack, AckReply, CommandStatus, PRIMARY_DEVICE, Purge, PurgeReply, Rules,
+    },
     limits::{EXPIRY_SLOT_MS, USER_BUCKETS},
-    reply::{AckReply, CommandStatus, PurgeReply},
     state::{ApplyContext, GroupHeader},
 };
 
@@ -61,7 +61,8 @@ pub(crate) struct ShardMailboxes<'a> {
 impl ShardMailboxes<'_> {
     pub(in crate::state) fn ack(&self, context: &ApplyContext, command: &Ack) -> AckReply {
         self.users.write_hashed(&command.device.user, context.hashes.user, |user| {
-            let Some(mut device) = user.device(command.device.device) else {
+            let device = user.device(command.device.device);
+            let Some(mut device) = device.filter(|it| !it.view().is_ended_tab()) else {
                 // A device without a record has no message to remove, and no session whose epoch
                 // could match.
                 let status =
@@ -93,6 +94,7 @@ impl ShardMailboxes<'_> {
     #[inline(never)]
     pub(in crate::state) fn purge(&self, context: &ApplyContext, command: &Purge) -> PurgeReply {
         self.users.write(&command.device.user, |user| {
+            tabs::forbid_resuming_for(user, context, command.device.device);
             if command.device.device == PRIMARY_DEVICE {
                 tabs::for_each_tab(user, |tab| _ = tab.change_mailbox(Mailbox::clear));
             }
@@ -112,7 +114,7 @@ impl ShardMailboxes<'_> {
         })
     }
 
-    /// Drops expired messages from the buckets whose time slots have passed between `previous_ms`
+    /// Drops expired messages and tabs from the buckets whose time slots have passed between `previous_ms`
     /// and `now_ms`, and cleans up the same buckets of the access table.
     pub(in crate::state) fn drop_expired(
         &self,
@@ -131,6 +133,7 @@ impl ShardMailboxes<'_> {
             if self.users.may_have_expired(index, now_ms) {
                 let is_affected = |user: UserView<'_>| user.next_expiry_ms() <= now_ms;
                 self.users.write_bucket(index, is_affected, |_, user| {
+                    tabs::remove_expired_tabs(user, now_ms);
                     user.for_each_device(|device| {
                         let expired = history::drop_expired(device, now_ms, rules, format);
                         self.expired_messages.fetch_add(expired, Ordering::Relaxed);

@@ -24,11 +24,11 @@ use foldhash::quality::RandomState;
 
 use super::position_list::{PositionList, Positioned};
 use crate::{
-    ALL_DEVICES, DeviceId, ShardRange,
     budget::count_record,
     codec::{ByteReader, DecodeError},
-    device::is_valid_user,
+    command::{ALL_DEVICES, DeviceId, is_valid_user},
     limits::{REVOCATION_LIFE_MS, REVOCATIONS_MAX, USER_BYTES_MAX},
+    state::ShardRange,
 };
 
 /// In an encoded position, which has only 63 bits.

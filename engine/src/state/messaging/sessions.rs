@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `Claim` | starts a session; the newest claim wins |
 //! | `ClaimShared` | starts a session beside the others, as a new tab |
+//! | `ResumeTab` | starts a session for an earlier tab |
 //! | `Release` | ends a session |
 //! | `Unregister` | removes a device |
 //! | `ForgetPushToken` | removes a push token that no longer wakes its device |
@@ -15,16 +16,18 @@
 mod locate;
 
 use super::{
-    device_rules::{DeviceRemovals, find_tab_to_replace},
+    device_rules::{DeviceRemovals, find_tab_to_replace, has_used_device},
     tabs,
     user_map::{DeviceView, DeviceWriter, UserMap, UserView, UserWriter},
     users::{Mailbox, SessionRecord},
 };
 use crate::{
-    FORMAT_LISTED_DEVICES, PRIMARY_DEVICE, Session,
-    command::{Claim, ForgetPushToken, Release, Sweep, Unregister},
+    command::{
+        Claim, ClaimReply, CommandStatus, ForgetPushToken, PRIMARY_DEVICE, Release, ReleaseReply,
+        Session, Sweep, SweepReply, TabRefusal, Unregister, UnregisterReply,
+    },
+    format::{FORMAT_UNUSED_PRIMARY, replayed::FORMAT_LISTED_DEVICES},
     limits::{SWEEP_SESSIONS_MAX, USER_BUCKETS},
-    reply::{ClaimReply, CommandStatus, ReleaseReply, SweepReply, TabRefusal, UnregisterReply},
     state::ApplyContext,
 };
 
@@ -37,23 +40,11 @@ pub(crate) struct ShardSessions<'a> {
 
 impl ShardSessions<'_> {
     pub(in crate::state) fn claim(&self, context: &ApplyContext, command: &Claim) -> ClaimReply {
-        let number = command.device.device;
         self.users.write_hashed(&command.device.user, context.hashes.user, |user| {
-            // A user with tabs has no keys, and so no unlinked devices.
-            if let Some(replaced) = replace_tab(user, context, command) {
-                let reply = begin_session(user, context, command, &DeviceRemovals::default());
-                return ClaimReply { replaced: Some(replaced), ..reply };
-            }
-            let mut removals = DeviceRemovals::of_unlinked(user.view(), number, context.unix_ms);
-            let reply = match removals.admit(user.view(), number, context.unix_ms, &context.rules) {
-                Some(evicted_device) => ClaimReply {
-                    evicted_device,
-                    ..begin_session(user, context, command, &removals)
-                },
-                None => ClaimReply::refused(CommandStatus::Invalid),
-            };
-            for removed in &removals.numbers {
-                user.remove_device(*removed);
+            let is_first_device = is_first_device(user.view(), context, command.device.device);
+            let reply = claim_device(user, context, command);
+            if is_first_device && reply.status == CommandStatus::Ok {
+                user.mark_primary_as_unused();
             }
             reply
         })
@@ -68,19 +59,45 @@ impl ShardSessions<'_> {
     ) -> Result<ClaimReply, TabRefusal> {
         let number = command.device.device;
         self.users.write_hashed(&command.device.user, context.hashes.user, |user| {
+            tabs::remove_expired_tabs(user, context.now_ms);
             tabs::check_new_tab(user.view(), number)?;
-            let is_at_limit = user.view().device_count() >= usize::from(context.rules.devices_max);
-            let replaced = replace_tab(user, context, command);
-            if is_at_limit && replaced.is_none() {
-                return Err(TabRefusal::TooManyDevices);
+            let mut replaced = None;
+            if user.view().device_count() >= usize::from(context.rules.devices_max) {
+                let tab = tabs::find_dispensable_tab(user.view());
+                let tab_number = tab.ok_or(TabRefusal::TooManyDevices)?.number();
+                replaced = replace_tab(user, command, tab_number);
             }
             tabs::add_tab(user, context, number);
-            if !command.push_token.is_empty() {
-                user.device_or_insert(PRIMARY_DEVICE).set_push_token(Some(&command.push_token));
-            }
-            let reply = set_session(&mut user.device_or_insert(number), context, command);
-            Ok(ClaimReply { replaced, ..reply })
+            Ok(ClaimReply { replaced, ..begin_tab_session(user, context, command) })
         })
+    }
+
+    #[inline(never)]
+    pub(in crate::state) fn resume_tab(
+        &self,
+        context: &ApplyContext,
+        command: &Claim,
+    ) -> Result<ClaimReply, TabRefusal> {
+        self.users.write_hashed(&command.device.user, context.hashes.user, |user| {
+            let tab = user.view().device(command.device.device);
+            if !tab.is_some_and(|tab| tabs::is_resumable(tab, context)) {
+                return Err(TabRefusal::NotResumable);
+            }
+            Ok(begin_tab_session(user, context, command))
+        })
+    }
+
+    pub(crate) fn has_used_device(&self, name: &[u8], now_ms: u64) -> bool {
+        self.users.read(name, |user| has_used_device(user, now_ms))
+    }
+
+    /// The tabs of a restored shard may have missed the messages that came after its backup.
+    pub(in crate::state) fn forbid_resuming_any_tab(&self) {
+        for bucket in 0..USER_BUCKETS {
+            self.users.write_bucket(bucket, tabs::has_tabs, |_, user| {
+                tabs::for_each_tab(user, tabs::forbid_resuming);
+            });
+        }
     }
 
     pub(in crate::state) fn forget_push_token(&self, command: &ForgetPushToken) -> CommandStatus {
@@ -106,7 +123,7 @@ impl ShardSessions<'_> {
                 && let Some(current) = device.view().session()
                 && (command.epoch == 0 || command.epoch == current.epoch)
             {
-                end_session(&mut device, context.unix_ms);
+                end_session(&mut device, context);
                 session = Some(current.to_session(name, number));
             }
             let is_fenced = session.is_none() && command.epoch != 0;
@@ -130,7 +147,7 @@ impl ShardSessions<'_> {
             let messages = user.view().mailbox(number).usage().messages;
             user.remove_device(number);
             if number == PRIMARY_DEVICE {
-                tabs::for_each_tab(user, |tab| tabs::end_tab(tab, context, name));
+                tabs::for_each_tab(user, |tab| tabs::remove_tab(tab, context, name));
             }
             UnregisterReply {
                 status: CommandStatus::Ok,
@@ -169,7 +186,7 @@ impl ShardSessions<'_> {
         self.users.write_bucket(bucket, is_affected, |_, user| {
             user.for_each_device(|device| {
                 if has_ended(device.view()) {
-                    end_session(device, context.unix_ms);
+                    end_session(device, context);
                     sessions += 1;
                 }
             });
@@ -178,17 +195,55 @@ impl ShardSessions<'_> {
     }
 }
 
-/// Removes the tab that is in the way of a claim, and returns its session.
+/// True if a claim of `number` marks the primary device as unused.
 #[inline]
-fn replace_tab(
+fn is_first_device(user: UserView<'_>, context: &ApplyContext, number: u16) -> bool {
+    number != PRIMARY_DEVICE
+        && context.has_format(FORMAT_UNUSED_PRIMARY)
+        && !has_used_device(user, context.now_ms)
+}
+
+#[inline]
+fn claim_device(user: &mut UserWriter<'_>, context: &ApplyContext, command: &Claim) -> ClaimReply {
+    let number = command.device.device;
+    // A user with tabs has no keys, and so no unlinked devices.
+    if let Some(tab) = find_tab_to_replace(user.view(), number, &context.rules) {
+        let tab_number = tab.number();
+        let replaced = replace_tab(user, command, tab_number);
+        let reply = begin_session(user, context, command, &DeviceRemovals::default());
+        return ClaimReply { replaced, ..reply };
+    }
+    let mut removals = DeviceRemovals::of_unlinked(user.view(), number, context.unix_ms);
+    let reply = match removals.admit(user.view(), number, context.unix_ms, &context.rules) {
+        Some(evicted_device) => {
+            ClaimReply { evicted_device, ..begin_session(user, context, command, &removals) }
+        }
+        None => ClaimReply::refused(CommandStatus::Invalid),
+    };
+    for removed in &removals.numbers {
+        user.remove_device(*removed);
+    }
+    reply
+}
+
+/// Removes a tab that is in the way of a claim, and returns its session.
+fn replace_tab(user: &mut UserWriter<'_>, command: &Claim, tab_number: u16) -> Option<Session> {
+    let session = user.view().device(tab_number).and_then(DeviceView::session);
+    user.remove_device(tab_number);
+    session.map(|session| session.to_session(&command.device.user, tab_number))
+}
+
+fn begin_tab_session(
     user: &mut UserWriter<'_>,
     context: &ApplyContext,
     command: &Claim,
-) -> Option<Session> {
-    let tab = find_tab_to_replace(user.view(), command.device.device, &context.rules)?;
-    let session = tab.session()?.to_session(&command.device.user, tab.number());
-    user.remove_device(session.device.device);
-    Some(session)
+) -> ClaimReply {
+    if !command.push_token.is_empty() {
+        user.device_or_insert(PRIMARY_DEVICE).set_push_token(Some(&command.push_token));
+    }
+    let mut tab = user.device_or_insert(command.device.device);
+    context.drop_expired(&mut tab);
+    set_session(&mut tab, context, command)
 }
 
 fn begin_session(
@@ -198,8 +253,11 @@ fn begin_session(
     removals: &DeviceRemovals,
 ) -> ClaimReply {
     let number = command.device.device;
+    if number == PRIMARY_DEVICE {
+        user.mark_primary_as_used();
+    }
     if context.has_format(FORMAT_LISTED_DEVICES) && user.view().device(number).is_none() {
-        let waiting = removals.messages_for_first_device(user.view());
+        let waiting = removals.messages_for_new_device(user.view());
         user.device_or_insert(number).change_mailbox(|mailbox| *mailbox = waiting);
     }
     let mut device = user.device_or_insert(number);
@@ -240,10 +298,13 @@ fn set_session(
 }
 
 /// The device must have a session.
-fn end_session(device: &mut DeviceWriter<'_, '_>, now_ms: u64) {
-    device.set_offline(now_ms);
-    // Without its messages, such a device is removed. An erased one may have got new ones.
-    if device.view().is_erased() || device.view().is_tab() {
+fn end_session(device: &mut DeviceWriter<'_, '_>, context: &ApplyContext) {
+    if device.view().is_tab() {
+        return tabs::end_tab_session(device, context);
+    }
+    device.set_offline(context.unix_ms);
+    // Without its messages, an erased device is removed. It may have got new ones.
+    if device.view().is_erased() {
         device.change_mailbox(Mailbox::clear);
     }
 }

@@ -76,9 +76,10 @@ use self::{
 };
 use super::users::{MailboxUsage, UserRecord, UserTotals};
 use crate::{
-    PRIMARY_DEVICE, Session, SessionRecord,
+    command::{PRIMARY_DEVICE, Session},
     limits::{PREFETCH_COMMANDS, USER_BUCKETS},
-    prefetch::prefetch,
+    os::prefetch::prefetch,
+    state::SessionRecord,
 };
 
 pub(crate) use active_snapshots::SnapshotCopies;
@@ -95,7 +96,7 @@ pub(crate) struct UserMap {
     /// One lock for each bucket, so that a reader waits for at most one command. `None` if the
     /// bucket has never had a user.
     buckets: Box<[Mutex<Option<Box<BucketContents>>>]>,
-    /// For each bucket, a lower bound of the earliest expiry, or `u64::MAX` if it has no message.
+    /// For each bucket, a lower bound of the earliest expiry, or `u64::MAX` if nothing expires.
     /// Written under the lock of the bucket, and read without it.
     next_expiries_ms: Box<[AtomicU64]>,
     totals: SharedTotals,
@@ -148,13 +149,13 @@ impl UserMap {
         self.totals.load()
     }
 
-    /// For each bucket, a time before which no message expires; `u64::MAX` if the bucket has no
-    /// message. Takes no lock, because leaders read all buckets every second.
+    /// For each bucket, a time before which no message and no tab expires; `u64::MAX` if the bucket has
+    /// neither. Takes no lock, because leaders read all buckets every second.
     pub(crate) fn next_expiries_ms(&self) -> impl Iterator<Item = u64> {
         self.next_expiries_ms.iter().map(|at_ms| at_ms.load(Ordering::Relaxed))
     }
 
-    /// Whether a message in a bucket may have expired.
+    /// Whether a message or a tab in a bucket may have expired.
     pub(crate) fn may_have_expired(&self, index: usize, now_ms: u64) -> bool {
         self.next_expiries_ms[index].load(Ordering::Relaxed) <= now_ms
     }
@@ -208,14 +209,23 @@ impl UserMap {
         let index = &*self.session_index;
         let mut bucket = self.lock_bucket(number);
         let mut buffer = RecordName::default();
+        let mut next_tab_expiry_ms = u64::MAX;
         // The entries stay valid, because a change moves no other user until the bucket is unlocked.
         scan_records(index, &mut index.table(number).entries(), |_, record| {
-            if is_affected(UserView { index, contents: Some(&bucket.contents), record }) {
+            let user = UserView { index, contents: Some(&bucket.contents), record };
+            let tab_expiry_ms = if is_affected(user) {
                 let name = record.name(&mut buffer);
-                bucket.write(self.key(name), |user| change(name, user));
-            }
+                bucket.write(self.key(name), |user| {
+                    change(name, user);
+                    user.view().next_tab_expiry_ms()
+                })
+            } else {
+                user.next_tab_expiry_ms()
+            };
+            next_tab_expiry_ms = next_tab_expiry_ms.min(tab_expiry_ms);
         });
-        bucket.contents.next_expiry_ms = bucket.contents.mailboxes.next_expiry_ms();
+        bucket.contents.next_expiry_ms =
+            bucket.contents.mailboxes.next_expiry_ms().min(next_tab_expiry_ms);
     }
 
     /// Locks a bucket and calls `read` with it, or with `None` if the bucket has no user.

@@ -7,13 +7,13 @@ use super::{
     Placement,
 };
 use crate::{
-    KeyRouting,
     codec::{ByteReader, DecodeError, put_bytes_with_u16_len, put_count},
     command::{
         GatewayKind, MoveStep, NodeState, PlacementIntent, ReplicaMove,
         placement::{decode_nodes, encode_nodes},
     },
     limits::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX, STALLED_BYTES_MAX, ZONE_BYTES_MAX},
+    value::KeyRouting,
 };
 
 /// Format version of the placement.

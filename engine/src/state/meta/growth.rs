@@ -18,11 +18,13 @@ use bytes::{BufMut, BytesMut};
 
 use super::MetaState;
 use crate::{
-    CellCommand, CellGateways, CellId, CellMap, CellPhase, CommandStatus, FORMAT_VALUES,
-    GatewayKind, GroupId, KeyRouting, ShardOwner, ShardRange, SplitCommand,
     codec::{ByteReader, DecodeError, put_count},
-    group_of_shard,
+    command::{CellCommand, CellGateways, CommandStatus, GatewayKind, SplitCommand},
+    format::replayed::FORMAT_VALUES,
     limits::SHARDS_MAX,
+    log::{GroupId, group_of_shard},
+    state::{CellId, CellMap, CellPhase, ShardOwner, ShardRange},
+    value::KeyRouting,
 };
 
 /// Shares a byte with the number of doublings.
@@ -240,7 +242,7 @@ impl MetaState {
         self.cells().is_some_and(|map| {
             let is_known = (1..=self.shards()).contains(&group)
                 || map.is_decided(group)
-                || (map.phase == CellPhase::Joining && group != crate::META_GROUP);
+                || (map.phase == CellPhase::Joining && group != crate::log::META_GROUP);
             is_known && map.shards.iter().all(|it| it.group != Some(group))
         })
     }

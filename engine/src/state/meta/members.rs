@@ -8,14 +8,12 @@
 
 use super::{MetaState, NodeRole};
 use crate::{
-    FORMAT_INTENT,
     command::{
-        BeginMoves, EndIncarnation, GatewayKind, NodeState, PlacementIntent, ReadmitNode,
-        RegisterGateway, SetNode, SetNodeState, SetPlacement,
+        BeginMoves, CommandStatus, EndIncarnation, GatewayKind, NodeState, PlacementIntent,
+        ReadmitNode, RegisterGateway, RegisterReply, SetNode, SetNodeState, SetPlacement,
     },
-    format::FORMAT_REMOVED_GATEWAYS,
+    format::replayed::{FORMAT_INTENT, FORMAT_REMOVED_GATEWAYS},
     limits::{EMBEDDED_GATEWAY_ID, GATEWAYS_MAX, NODES_MAX},
-    reply::{CommandStatus, RegisterReply},
 };
 
 /// A store node.

@@ -17,9 +17,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::{
-    command::{MoveEnd, MoveStep, NodeState, NoteMove, PlacementIntent, ReplicaMove},
-    reply::CommandStatus,
+use crate::command::{
+    CommandStatus, MoveEnd, MoveStep, NodeState, NoteMove, PlacementIntent, ReplicaMove,
 };
 
 /// A node's state and failure zone.
@@ -70,7 +69,7 @@ impl Placement {
         self.version
     }
 
-    /// What the controller has been asked to do. Empty before [`FORMAT_INTENT`](crate::FORMAT_INTENT).
+    /// What the controller has been asked to do.
     #[must_use]
     pub fn intent(&self) -> &PlacementIntent {
         &self.intent

@@ -7,12 +7,11 @@ use super::*;
 use crate::{
     codec::ByteReader,
     command::{
-        AddApiKey, EndIncarnation, GatewayKind, MoveEnd, MoveStep, NodeState, NoteMove,
-        RegisterGateway, ReplicaMove,
+        AddApiKey, CommandStatus, EndIncarnation, GatewayKind, MoveEnd, MoveStep, NodeState,
+        NoteMove, RegisterGateway, RegisterReply, ReplicaMove,
     },
-    format::FORMAT_REMOVED_GATEWAYS,
+    format::replayed::FORMAT_REMOVED_GATEWAYS,
     limits::{API_KEYS_MAX, GATEWAYS_MAX},
-    reply::{CommandStatus, RegisterReply},
 };
 
 fn three_replicas_of_four_shards() -> Placement {

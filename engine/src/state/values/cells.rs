@@ -6,7 +6,7 @@ use std::{
 };
 
 use crate::budget::{BackgroundBudget, Urgency, pause_if_due};
-use crate::memory_trim::request_trim;
+use crate::os::memory_trim::request_trim;
 use crate::value::{BlockCell, BlockRef, EpochGuard};
 
 /// The number of a cell. The id of a removed name is used again.

@@ -3,9 +3,8 @@
 use std::ops::Range;
 
 use crate::{
-    command::{FieldAction, RecordRef, ValueCondition, ValueOperation, WriteValue},
+    command::{FieldAction, RecordRef, ValueCondition, ValueOperation, ValueOutcome, WriteValue},
     limits::FIELDS_BYTES_MAX,
-    reply::ValueOutcome,
     value::{Expiry, Fields, FileLocation, NEVER, SortedSet, ValueKind, ValueRecord},
 };
 

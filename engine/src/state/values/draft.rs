@@ -4,8 +4,7 @@ use bytes::Bytes;
 
 use super::decide::decide;
 use crate::{
-    command::{RecordRef, ValueOperation, WriteValue},
-    reply::{ValueOutcome, ValueReply},
+    command::{RecordRef, ValueOperation, ValueOutcome, ValueReply, WriteValue},
     value::{Value, ValueInfo, ValueKind, ValueRecord},
 };
 
@@ -39,7 +38,7 @@ impl ValueDraft {
         Self { record: Some(value.info.0.clone()), data: Bytes::from_owner(value), now_ms }
     }
 
-    /// Makes a write, which must pass [`Command::check`](crate::Command::check).
+    /// Makes a write, which must pass [`Command::check`](crate::command::Command::check).
     pub fn write(&mut self, write: &WriteValue) -> ValueReply {
         let nowhere = write.large_value().map(|_| RecordRef { offset: 0, len: 0, crc: 0 });
         let version = self.record.as_ref().map_or(0, |it| it.version());

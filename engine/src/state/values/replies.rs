@@ -6,9 +6,9 @@
 
 use super::table::{BlockRow, EncodedReply, ReplyBlock, RequestId, ValueTable};
 use crate::{
-    format::FORMAT_REPLY_BLOCKS,
+    command::{ValueOutcome, ValueReply},
+    format::replayed::FORMAT_REPLY_BLOCKS,
     limits::VALUE_REPLY_LIFE_MS,
-    reply::{ValueOutcome, ValueReply},
     state::ApplyContext,
     value::{ValueKey, ValueRecord},
 };

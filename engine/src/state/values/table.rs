@@ -23,12 +23,12 @@ use super::{
     watchers::{AbsenceMarks, ValueWatchers},
 };
 use crate::{
-    KeyRouting, ShardRange,
     budget::count_record,
     limits::{SMALL_VALUE_BYTES_MAX, USER_VALUES_MAX},
+    state::ShardRange,
     value::{
-        EpochGuard, Fields, NEVER, NameRange, NamespaceStats, RecordBlock, RecordSize, ValueChange,
-        ValueKey, ValueKind, ValueRecord, ValueStats,
+        EpochGuard, Fields, KeyRouting, NEVER, NameRange, NamespaceStats, RecordBlock, RecordSize,
+        ValueChange, ValueKey, ValueKind, ValueRecord, ValueStats,
     },
 };
 

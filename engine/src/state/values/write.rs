@@ -12,11 +12,10 @@ use std::{cmp::Ordering, collections::BTreeMap, sync::Arc};
 use super::{cells::RecordId, decide::decide, table::ValueTable};
 use crate::{
     command::{
-        RecordRef, StepEffects, ValueBatch, ValueOperation, WriteValue, locate_writes,
-        step_effects::NewStoredReplies,
+        RecordRef, StepEffects, ValueBatch, ValueOperation, ValueOutcome, ValueReply, WriteValue,
+        locate_writes, step_effects::NewStoredReplies,
     },
     limits::{ORIGIN_REPLIES_BYTES_MAX, PREFETCH_COMMANDS, VALUE_REPLY_LIFE_MS},
-    reply::{ValueOutcome, ValueReply},
     state::ApplyContext,
     value::{EpochGuard, Fields, RecordSize, ValueChange, ValueKey, ValueKind, ValueRecord},
 };

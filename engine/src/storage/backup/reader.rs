@@ -1,4 +1,4 @@
-//! Reads a backup part by part. Each part is a stream that [`crate::Shard::import`] accepts.
+//! Reads a backup part by part. Each part is a stream that [`crate::shard::Shard::import`] accepts.
 
 use std::{
     collections::BTreeSet,
@@ -12,7 +12,9 @@ use super::{
     BACKUP_END, BackupError, FILE_KIND, MANIFEST, Manifest, PART, PART_BYTES, PART_END, Part,
 };
 use crate::{
-    DecodeError, GroupId, META_GROUP, codec::ByteReader, limits::SHARDS_MAX,
+    codec::{ByteReader, DecodeError},
+    limits::SHARDS_MAX,
+    log::{GroupId, META_GROUP},
     storage::sections::SectionReader,
 };
 

@@ -14,7 +14,7 @@ use std::io::{self, Read};
 
 use bytes::{BufMut, BytesMut};
 
-use crate::{GroupId, format::FORMAT_COMPRESSED_BODIES, limits::VALUE_BYTES_MAX};
+use crate::{format::replayed::FORMAT_COMPRESSED_BODIES, limits::VALUE_BYTES_MAX, log::GroupId};
 
 const MAGIC: &[u8; 8] = b"SBOLD001";
 pub(super) const HEADER_BYTES: usize = 24;

@@ -14,10 +14,13 @@ use super::{
     format::{self, BodyFileVersion, HEADER_BYTES},
 };
 use crate::{
-    GroupId,
     budget::BackgroundBudget,
-    fs::{FileHandle, map::FileMap},
-    read_pool::{copy_to_buffer, take_buffer},
+    fs::{
+        FileHandle,
+        map::FileMap,
+        read_pool::{copy_to_buffer, take_buffer},
+    },
+    log::GroupId,
 };
 
 /// Why bytes of a body file cannot be read. The caller adds the file and the offset.

@@ -4,8 +4,8 @@ use std::{panic::resume_unwind, thread};
 
 use super::{DEDUP_INDEX, USER_COUNT};
 use crate::{
-    GroupId,
     limits::{LOAD_THREADS_MAX, VALUES_SECTION_BYTES},
+    log::GroupId,
     state::{
         BulkLoader, DecodedUser, ReplicatedState, UserDecodeContext, decode_dedup_index,
         decode_user_count, decode_users,

@@ -7,7 +7,11 @@ use bytes::Bytes;
 use super::*;
 use crate::fs::sim::SimFiles;
 use crate::log::{LogOptions, WriterMode};
-use crate::{DeviceId, Enqueue, MessageKind, Options, Store};
+use crate::store::StoreCommands as _;
+use crate::{
+    command::{DeviceId, Enqueue, MessageKind},
+    store::{Options, Store},
+};
 
 const DIR: &str = "/data";
 

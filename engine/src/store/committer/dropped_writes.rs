@@ -10,7 +10,11 @@ use futures_channel::oneshot::Receiver;
 use futures_util::future::{BoxFuture, FutureExt as _, Shared};
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::{Command, Reply, StoreError, ValueKey, ValueOperation};
+use crate::{
+    command::{Command, Reply, ValueOperation},
+    store::StoreError,
+    value::ValueKey,
+};
 
 pub(super) type CallResult = Result<Vec<Reply>, StoreError>;
 

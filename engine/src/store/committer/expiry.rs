@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use super::{CommitMode, Committer, StoreError, dropped_writes::CallResult};
 use crate::{
-    Command, DeviceId, EntryBuilder, Page,
     budget::Urgency,
+    command::{Command, DeviceId, EntryBuilder},
     limits::{FREQUENT_WRITE_INTERVAL, STORE_EXPIRY_TICKS},
-    shard::PageBounds,
+    shard::{Page, PageBounds},
 };
 
 /// What a call does if many expired values wait to be freed. Freeing some costs it a commit.

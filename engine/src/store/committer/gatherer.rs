@@ -1,4 +1,4 @@
-//! Lets the thread that commits wait for further calls, by the [rule](crate::gather) of all logs.
+//! Lets the thread that commits wait for further calls, by the [rule](crate::log::gather) of all logs.
 
 use std::{
     sync::{Arc, mpsc::Receiver},
@@ -6,8 +6,8 @@ use std::{
 };
 
 use crate::{
-    Clock,
-    gather::{FinishedCommit, GatherRule, GatherWait},
+    log::gather::{FinishedCommit, GatherRule, GatherWait},
+    time::Clock,
 };
 
 pub(super) struct CallGatherer {
@@ -58,7 +58,7 @@ mod tests {
     use std::cell::Cell;
 
     use super::*;
-    use crate::{ManualClock, store::committer::wake_channel};
+    use crate::{store::committer::wake_channel, time::ManualClock};
 
     /// Returns a gatherer that waits for one more call, after two callers have taken turns.
     fn begin_trial(arrivals: Receiver<()>) -> CallGatherer {

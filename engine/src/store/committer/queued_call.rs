@@ -6,7 +6,7 @@ use futures_channel::oneshot;
 
 use super::dropped_writes::CallResult;
 use crate::{
-    Command, EntryBuilder, Reply,
+    command::{Command, EntryBuilder, Reply},
     limits::ENTRY_HEAD_BYTES,
     log::Log,
     store::{StoreError, error::has_left_log_unchanged},

@@ -17,7 +17,10 @@ use super::{
     error::DirectoryError,
     types::{DeviceSession, DeviceStatus, SenderRule},
 };
-use crate::{AccessPolicy, Ack, DeviceId, Enqueue, Session, TabRefusal};
+use crate::command::{AccessPolicy, Ack, DeviceId, Enqueue, Session, TabRefusal};
+
+/// The reason that a purge of the directory leaves in logs.
+pub const PURGE_REASON: &str = "Directory::purge";
 
 pub type DirectoryFuture<'a, T> =
     Pin<Box<dyn Future<Output = Result<T, DirectoryError>> + Send + 'a>>;
@@ -31,13 +34,20 @@ pub enum EnqueueResult {
     UnknownDevice,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClaimKind {
+    Exclusive,
+    NewTab,
+    ResumedTab,
+}
+
 pub struct ConnectionClaim<'a> {
-    /// For a shared connection, this has the number of the new tab.
+    /// For a shared connection, this has the number of the tab.
     pub device: DeviceId,
-    pub is_shared: bool,
+    pub kind: ClaimKind,
     pub connection_id: u64,
     pub issued_at_ms: u64,
-    /// That of a [`Claim`](crate::Claim).
+    /// That of a [`Claim`](crate::command::Claim).
     pub push_token: &'a str,
 }
 
@@ -95,6 +105,8 @@ pub trait DirectoryBackend: Send + Sync {
     /// Returns the Unix time of the revocation, once the revoked sessions have ended.
     fn revoke(&self, devices: DeviceId) -> DirectoryFuture<'_, u64>;
     fn devices(self: Arc<Self>, user: Bytes) -> DirectoryFuture<'static, Vec<DeviceStatus>>;
+    /// Returns the number of removed messages.
+    fn purge(&self, device: DeviceId) -> DirectoryFuture<'_, u64>;
     /// Removes a device with its session and its mailbox.
     fn unregister(&self, device: DeviceId) -> DirectoryFuture<'_, ()>;
     fn erase(&self, user: Bytes) -> DirectoryFuture<'_, ()>;

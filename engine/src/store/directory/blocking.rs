@@ -15,7 +15,7 @@ use super::{
     ConnectionEnd, DeviceSession, DeviceStatus, Devices, DirectoryError, Message, Presence,
     SendOutcome, SenderRule,
 };
-use crate::{AccessPolicy, DeviceId};
+use crate::command::{AccessPolicy, DeviceId};
 
 /// See [`directory::Directory`](super::Directory).
 #[derive(Clone, Debug)]
@@ -71,6 +71,20 @@ impl Directory {
     /// See [`Directory::devices`](super::Directory::devices).
     pub fn devices(&self, user: impl AsRef<[u8]>) -> Result<Vec<DeviceStatus>, DirectoryError> {
         wait(self.0.devices(user))
+    }
+
+    /// See [`Directory::peek`](super::Directory::peek).
+    pub fn peek(
+        &self,
+        device: impl Into<DeviceId>,
+        after_seq: u64,
+    ) -> Result<Vec<Message>, DirectoryError> {
+        wait(self.0.peek(device, after_seq))
+    }
+
+    /// See [`Directory::purge`](super::Directory::purge).
+    pub fn purge(&self, device: impl Into<DeviceId>) -> Result<u64, DirectoryError> {
+        wait(self.0.purge(device))
     }
 
     /// See [`Directory::remove_device`](super::Directory::remove_device).
@@ -158,6 +172,27 @@ impl Gateway {
         wait(self.0.connect_shared_with_push_token(user, issued_at, push_token)).map(Connection)
     }
 
+    /// See [`Gateway::resume_shared`](super::Gateway::resume_shared).
+    pub fn resume_shared(
+        &self,
+        user: impl AsRef<[u8]>,
+        tab: u16,
+        issued_at: SystemTime,
+    ) -> Result<Connection, DirectoryError> {
+        wait(self.0.resume_shared(user, tab, issued_at)).map(Connection)
+    }
+
+    /// See [`Gateway::resume_shared_with_push_token`](super::Gateway::resume_shared_with_push_token).
+    pub fn resume_shared_with_push_token(
+        &self,
+        user: impl AsRef<[u8]>,
+        tab: u16,
+        issued_at: SystemTime,
+        push_token: &str,
+    ) -> Result<Connection, DirectoryError> {
+        wait(self.0.resume_shared_with_push_token(user, tab, issued_at, push_token)).map(Connection)
+    }
+
     /// See [`Gateway::close`](super::Gateway::close).
     pub fn close(self) -> Result<(), DirectoryError> {
         wait(self.0.close())
@@ -174,6 +209,12 @@ impl Connection {
     #[must_use]
     pub fn device(&self) -> &DeviceId {
         self.0.device()
+    }
+
+    /// See [`Connection::is_resumed`](super::Connection::is_resumed).
+    #[must_use]
+    pub fn is_resumed(&self) -> bool {
+        self.0.is_resumed()
     }
 
     /// See [`Connection::epoch`](super::Connection::epoch).

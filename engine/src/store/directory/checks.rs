@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{SYSTEM_USER, error::DirectoryError};
 use crate::{
-    ALL_DEVICES, DeviceId, is_valid_user,
+    command::{ALL_DEVICES, DeviceId, is_valid_user},
     limits::{
         BODY_BYTES_MAX, CLOCK_SKEW_MS_MAX, PUSH_TOKEN_BYTES_MAX, TOKEN_LIFE_MAX_MS, TTL_MS_MAX,
     },
@@ -41,6 +41,13 @@ pub(super) fn check_sender(device: &DeviceId) -> Result<(), DirectoryError> {
     Ok(())
 }
 
+/// Accepts a device that can have a mailbox.
+pub(super) fn check_device(device: DeviceId) -> Result<DeviceId, DirectoryError> {
+    check_user(&device.user)?;
+    check_sender(&device)?;
+    Ok(device)
+}
+
 pub(super) fn copy_body(body: &[u8]) -> Result<Bytes, DirectoryError> {
     if body.len() > BODY_BYTES_MAX {
         return Err(DirectoryError::BodyTooLarge { bytes: body.len() });
@@ -48,7 +55,7 @@ pub(super) fn copy_body(body: &[u8]) -> Result<Bytes, DirectoryError> {
     Ok(Bytes::copy_from_slice(body))
 }
 
-/// In a claim, an empty token would keep the stored one, and [`crate::NO_PUSH_TOKEN`] removes it.
+/// In a claim, an empty token would keep the stored one, and [`crate::command::NO_PUSH_TOKEN`] removes it.
 pub(super) fn convert_push_token(token: &str) -> Result<&str, DirectoryError> {
     if token.len() > PUSH_TOKEN_BYTES_MAX || token.bytes().any(|byte| byte.is_ascii_control()) {
         return Err(DirectoryError::InvalidPushToken { bytes: token.len() });

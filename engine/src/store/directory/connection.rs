@@ -18,16 +18,17 @@ use futures_util::{
 
 use super::{
     Directory,
-    backend::{ClaimResult, ConnectionClaim, PageLimits},
+    backend::{ClaimKind, ClaimResult, ConnectionClaim, PageLimits},
     checks,
     connection_table::ConnectionSignal,
     error::{ConnectionEnd, DirectoryError},
     handed_out::HandedOutSeqs,
     mailbox_reader::{MailboxReader, MailboxSource},
     registered_gateway::RegisteredGateway,
-    types::{Devices, Message, SendOutcome},
+    types::{Devices, Message, MessageReceiver, SendOutcome},
 };
-use crate::{Ack, DeviceId, PRIMARY_DEVICE, Session, TabRefusal};
+use crate::command::{Ack, DeviceId, PRIMARY_DEVICE, Session, TabRefusal};
+use crate::shard::StoredMessage;
 
 /// Tabs get numbers from here on, far above those that applications give their devices.
 const TAB_NUMBER_MIN: u16 = 0x8000;
@@ -37,6 +38,8 @@ pub(super) struct DeviceLogin<'a> {
     /// The primary device, if the connection is shared.
     pub(super) device: DeviceId,
     pub(super) is_shared: bool,
+    /// The earlier tab that a shared connection tries to resume.
+    pub(super) earlier_tab: Option<u16>,
     pub(super) issued_at: SystemTime,
     /// `None` keeps the stored token.
     pub(super) push_token: Option<&'a str>,
@@ -74,6 +77,7 @@ pub struct Connection {
     entry: TableEntry,
     session: Session,
     is_shared: bool,
+    is_resumed: bool,
     /// True from the first call of `next` on.
     has_begun_reading: AtomicBool,
     /// Held while a call of `next` waits for its message.
@@ -99,31 +103,35 @@ impl Connection {
         checks::check_sender(&login.device)?;
         let now_ms = gateway.directory().backend.now_ms();
         let issued_at_ms = checks::convert_login_time(login.issued_at, now_ms)?;
+        let mut tab_to_resume = login.earlier_tab.filter(|number| *number > PRIMARY_DEVICE);
         loop {
-            let claimed = Self::claim(gateway, &login, issued_at_ms, push_token).await?;
-            // If the lease was lost during the claim, the gateway registers again.
-            if let Some(connection) = claimed
-                && connection.end_reason() != Some(ConnectionEnd::LeaseLost)
-            {
-                return Ok(connection);
+            let target = match tab_to_resume {
+                Some(number) => (ClaimKind::ResumedTab, number),
+                None if login.is_shared => (ClaimKind::NewTab, draw_tab_number(login.earlier_tab)?),
+                None => (ClaimKind::Exclusive, login.device.device),
+            };
+            match Self::claim(gateway, &login, target, issued_at_ms, push_token).await? {
+                None => tab_to_resume = None,
+                // If the lease was lost during the claim, the gateway registers again.
+                Some(connection) if connection.end_reason() == Some(ConnectionEnd::LeaseLost) => {}
+                Some(connection) => return Ok(connection),
             }
         }
     }
 
-    /// Returns `None` if the number that it has drawn for a tab is taken.
+    /// Returns `None` if the tab needs another number, because this one is taken or cannot be resumed.
     async fn claim(
         gateway: &Arc<RegisteredGateway>,
         login: &DeviceLogin<'_>,
+        (kind, number): (ClaimKind, u16),
         issued_at_ms: u64,
         push_token: &str,
     ) -> Result<Option<Self>, DirectoryError> {
-        let is_shared = login.is_shared;
         let device = login.device.clone();
-        let number = if is_shared { draw_tab_number()? } else { device.device };
         let signal = gateway.table().add()?;
         let claim = ConnectionClaim {
             device: DeviceId::new(device.user.clone(), number),
-            is_shared,
+            kind,
             connection_id: signal.id(),
             issued_at_ms,
             push_token,
@@ -139,13 +147,16 @@ impl Connection {
             ClaimResult::NoTab(TabRefusal::UserHasKeys) => {
                 return Err(DirectoryError::UserHasKeys { user: device.user.into() });
             }
-            ClaimResult::NoTab(TabRefusal::NumberTaken) => return Ok(None),
+            ClaimResult::NoTab(TabRefusal::NumberTaken | TabRefusal::NotResumable) => {
+                return Ok(None);
+            }
         };
         let has_gap = entry.signal.establish(session.clone());
         let connection = Self {
             entry,
+            is_shared: login.is_shared,
+            is_resumed: login.earlier_tab == Some(session.device.device),
             session,
-            is_shared,
             has_begun_reading: AtomicBool::new(false),
             reader: Mutex::default(),
             handed_out: parking_lot::Mutex::default(),
@@ -159,7 +170,7 @@ impl Connection {
     fn mailbox_source(&self) -> MailboxSource<'_> {
         MailboxSource {
             backend: &self.directory().backend,
-            pages: &self.entry.gateway.pages,
+            pages: &self.entry.gateway.table().pages,
             device: self.device(),
             signal: &self.entry.signal,
         }
@@ -186,6 +197,13 @@ impl Connection {
     #[must_use]
     pub fn device(&self) -> &DeviceId {
         &self.session.device
+    }
+
+    /// True if [`Gateway::resume_shared`](super::Gateway::resume_shared) has found its tab. Otherwise the
+    /// page may have missed messages.
+    #[must_use]
+    pub fn is_resumed(&self) -> bool {
+        self.is_resumed
     }
 
     /// The fencing token of the session: each later session of the device has a higher one.
@@ -243,7 +261,7 @@ impl Connection {
             let mut reader = self.reader.lock().await;
             let stored = reader.read(self.mailbox_source()).await?;
             self.handed_out.lock().add(stored.seq);
-            Ok(Message { stored, connection_id: self.entry.signal.id() })
+            Ok(self.hand_out(stored))
         };
         self.read_unless_ended(pin!(read)).await
     }
@@ -262,8 +280,13 @@ impl Connection {
         let read =
             async { self.reader.lock().await.read_page(self.mailbox_source(), limits).await };
         let page = self.read_unless_ended(pin!(read)).await?.unwrap_or_default();
+        Ok(page.into_iter().map(|stored| self.hand_out(stored)).collect())
+    }
+
+    fn hand_out(&self, stored: StoredMessage) -> Message {
         let connection_id = self.entry.signal.id();
-        Ok(page.into_iter().map(|stored| Message { stored, connection_id }).collect())
+        let user = self.device().user.clone();
+        Message { stored, receiver: Some(MessageReceiver { connection_id, user }) }
     }
 
     async fn read_unless_ended<T>(
@@ -287,12 +310,18 @@ impl Connection {
     /// Removes this message alone from the mailbox. Call it when the device has confirmed the message:
     /// the socket of a sleeping phone only buffers it.
     ///
+    /// A repeated call is harmless. A message from an earlier connection is ignored: if it still waits,
+    /// this connection hands it out again.
+    ///
     /// # Errors
-    /// [`DirectoryError::ConnectionEnded`] if the message is left to the device's next connection.
+    /// [`DirectoryError::ConnectionEnded`] if the message is left to the device's next connection, and
+    /// [`DirectoryError::NotHandedOut`] if no connection of this user has handed it out.
     pub async fn ack(&self, message: &Message) -> Result<(), DirectoryError> {
         let seq = message.seq();
-        if message.connection_id != self.entry.signal.id() {
-            return Err(DirectoryError::NotHandedOut { device: self.device().clone(), seq });
+        match &message.receiver {
+            Some(receiver) if receiver.connection_id == self.entry.signal.id() => {}
+            Some(receiver) if receiver.user == self.device().user => return self.check_open(),
+            _ => return Err(DirectoryError::NotHandedOut { device: self.device().clone(), seq }),
         }
         self.ack_seq(seq).await?;
         self.handed_out.lock().note_ack(seq);
@@ -302,23 +331,15 @@ impl Connection {
     /// Removes the message with this seq, and all before it.
     ///
     /// Before the first [`Self::next`], pass the last seq that the device has got from an earlier
-    /// connection, such as a `Last-Event-ID`. A seq that is not in the mailbox is then ignored.
-    ///
-    /// # Errors
-    /// After the first `next`, [`DirectoryError::NotHandedOut`] for a seq that is not from this
-    /// connection.
+    /// connection, such as a `Last-Event-ID`. A seq that is not in the mailbox is then ignored. After
+    /// the first `next`, a seq that this connection has not handed out is ignored.
     pub async fn ack_up_to(&self, seq: u64) -> Result<(), DirectoryError> {
         self.check_open()?;
         if !self.has_begun_reading.load(Ordering::Relaxed) {
             return self.ack_earlier_messages(seq).await;
         }
-        {
-            let handed_out = self.handed_out.lock();
-            if handed_out.is_closed(seq) {
-                return Ok(());
-            } else if !handed_out.is_open(seq) {
-                return Err(DirectoryError::NotHandedOut { device: self.device().clone(), seq });
-            }
+        if !self.handed_out.lock().is_open(seq) {
+            return Ok(());
         }
         self.ack_seqs_up_to(seq).await?;
         self.handed_out.lock().note_ack_up_to(seq);
@@ -338,7 +359,12 @@ impl Connection {
                 break first;
             }
         };
-        if next.seq == seq { self.ack_seqs_up_to(seq).await } else { Ok(()) }
+        if next.seq != seq {
+            return Ok(());
+        }
+        // A late push must not bring these messages back.
+        self.entry.signal.note_mail(seq);
+        self.ack_seqs_up_to(seq).await
     }
 
     /// Like [`Self::ack`], for a caller that keeps only the seqs that this connection has handed out.
@@ -390,11 +416,12 @@ impl Connection {
     }
 }
 
-fn draw_tab_number() -> Result<u16, DirectoryError> {
-    match getrandom::u32() {
-        Ok(random) => Ok(TAB_NUMBER_MIN | random as u16),
-        Err(error) => {
-            Err(DirectoryError::Unavailable { message: format!("no random number: {error}") })
-        }
-    }
+/// A new tab never gets the number that could not be resumed. Otherwise a page that has missed this answer
+/// would resume the new tab, and not learn of its gap.
+fn draw_tab_number(earlier_tab: Option<u16>) -> Result<u16, DirectoryError> {
+    let random = getrandom::u32().map_err(|error| DirectoryError::Unavailable {
+        message: format!("no random number: {error}"),
+    })?;
+    let number = TAB_NUMBER_MIN | random as u16;
+    Ok(if Some(number) == earlier_tab { number ^ 1 } else { number })
 }

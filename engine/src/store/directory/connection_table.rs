@@ -2,9 +2,13 @@
 //!
 //! A connection is in its table before its claim is sent, because news of a session can arrive before
 //! the answer to the claim. The news is kept with its epoch, and counts once the epoch is known.
+//!
+//! A cluster *pushes* a small message with its news, which saves the fetch. Any push may be missing, late
+//! or repeated, so only a message whose `prev_seq` shows no gap is handed out. Otherwise the connection
+//! fetches.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, VecDeque},
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -14,8 +18,15 @@ use std::{
 use event_listener::Event;
 use parking_lot::Mutex;
 
-use super::error::{ConnectionEnd, DirectoryError};
-use crate::{CommandStatus, DeviceId, Reply, Session, limits::NAME_BYTES_MAX};
+use super::{
+    error::{ConnectionEnd, DirectoryError},
+    fetched_pages::{FetchedPages, PushedPage},
+};
+use crate::{
+    command::{CommandStatus, DeviceId, Reply, Session},
+    limits::NAME_BYTES_MAX,
+    shard::StoredMessage,
+};
 
 /// Unique in the process, so that the id in a message names one connection of one store.
 static NEXT_CONNECTION_ID: AtomicU64 = AtomicU64::new(1);
@@ -74,8 +85,12 @@ pub(super) async fn wait_for<T>(changed: &Event, mut check: impl FnMut() -> Opti
 struct SessionNews {
     /// `None` until the claim is answered.
     session: Option<Session>,
-    /// True if the mailbox may have messages that were not fetched.
+    /// True if the mailbox may have messages that only a fetch can find.
     has_mail: bool,
+    /// True if the message at `position` was announced after the last fetch began.
+    has_announcement: bool,
+    /// Boxed, because most connections are idle.
+    pushed: Option<Box<PushedPage>>,
     /// The highest position in the shard's log that the connection has heard of.
     position: u64,
     /// True if news may have been lost before the claim was answered.
@@ -85,11 +100,33 @@ struct SessionNews {
 }
 
 impl SessionNews {
+    fn announce(&mut self, seq: u64) {
+        self.has_announcement = true;
+        self.position = self.position.max(seq);
+    }
+
+    /// Forgets the news of the messages up to `last_seq`.
+    fn note_handed_out(&mut self, last_seq: u64) {
+        if self.position <= last_seq {
+            self.has_announcement = false;
+            self.pushed = None;
+        }
+    }
+
     fn end_reason(&self) -> Option<ConnectionEnd> {
         let own_epoch = self.session.as_ref().map_or(ANY_EPOCH, |session| session.epoch);
         let (ended_epoch, reason) = self.end?;
         (ended_epoch >= own_epoch).then_some(reason)
     }
+}
+
+/// How a connection gets its next messages.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum NextMessages {
+    /// Never empty.
+    Pushed(VecDeque<StoredMessage>),
+    /// The fetch has to include this position.
+    ToFetch { position: u64 },
 }
 
 /// The news for one connection.
@@ -122,7 +159,7 @@ impl ConnectionSignal {
 
     pub fn note(&self, epoch: u64, change: SessionChange) {
         match change {
-            SessionChange::Message { seq } => self.note_mail(seq),
+            SessionChange::Message { seq } => self.announce(seq),
             SessionChange::Replaced => self.end(epoch, ConnectionEnd::Replaced),
             SessionChange::Revoked => self.end(epoch, ConnectionEnd::Revoked),
             SessionChange::Released => self.end(epoch, ConnectionEnd::Released),
@@ -140,6 +177,30 @@ impl ConnectionSignal {
         }
     }
 
+    fn announce(&self, seq: u64) {
+        self.news.lock().announce(seq);
+        self.changed.notify(usize::MAX);
+    }
+
+    /// Like a [`SessionChange::Message`], with the message that the session's mailbox has stored.
+    /// `table` is that of the connection.
+    pub fn push(&self, table: &ConnectionTable, epoch: u64, message: StoredMessage) {
+        let seq = message.seq;
+        let mut news = self.news.lock();
+        let is_own = news.session.as_ref().is_some_and(|session| session.epoch == epoch);
+        // A fetch covers all messages up to `position`, and knows which of them were removed.
+        if is_own && !news.has_mail && seq > news.position {
+            match &news.pushed {
+                Some(page) => page.add(message),
+                None => news.pushed = Some(Box::new(PushedPage::new(table.pages.clone(), message))),
+            }
+        }
+        news.announce(seq);
+        drop(news);
+        self.changed.notify(usize::MAX);
+    }
+
+    /// Makes the connection fetch.
     pub(super) fn note_mail(&self, position: u64) {
         let mut news = self.news.lock();
         news.has_mail = true;
@@ -167,17 +228,33 @@ impl ConnectionSignal {
         wait_for(&self.changed, || self.end_reason()).await
     }
 
-    pub(super) async fn wait_for_mail_mark(&self) {
-        wait_for(&self.changed, || self.news.lock().has_mail.then_some(())).await;
+    /// Waits until the mailbox may have a message after `last_seq`.
+    pub(super) async fn wait_for_mail(&self, last_seq: u64) {
+        let check = || {
+            let mut news = self.news.lock();
+            news.note_handed_out(last_seq);
+            (news.has_mail || news.has_announcement).then_some(())
+        };
+        wait_for(&self.changed, check).await;
     }
 
-    /// Returns the position that a fetch has to include. Later messages set the mark again.
-    pub(super) async fn take_mail_mark(&self) -> u64 {
-        let take = || {
-            let mut news = self.news.lock();
-            std::mem::take(&mut news.has_mail).then_some(news.position)
-        };
-        wait_for(&self.changed, take).await
+    /// Call this after [`Self::wait_for_mail`], while no fetch or page is pending. The caller has to hand
+    /// out the pushed messages, or to fetch.
+    pub(super) fn take_mail(&self, last_seq: u64, pushed_max: usize, now_ms: u64) -> NextMessages {
+        let mut news = self.news.lock();
+        if !news.has_mail
+            && let Some(page) = &news.pushed
+        {
+            let messages = page.take_following(last_seq, pushed_max, now_ms);
+            if let Some(last) = messages.back() {
+                news.note_handed_out(last.seq);
+                return NextMessages::Pushed(messages);
+            }
+        }
+        news.has_mail = false;
+        news.has_announcement = false;
+        news.pushed = None;
+        NextMessages::ToFetch { position: news.position }
     }
 }
 
@@ -187,6 +264,7 @@ pub struct ConnectionTable {
     name: Arc<str>,
     /// By connection id. The lock is not held while a connection is notified.
     signals: Mutex<BTreeMap<u64, Arc<ConnectionSignal>>>,
+    pub(super) pages: Arc<FetchedPages>,
     is_closed: AtomicBool,
     closing: Event,
 }
@@ -224,11 +302,14 @@ impl ConnectionTable {
         self.signals.lock().values().cloned().collect()
     }
 
-    /// Makes all connections fetch, because news may have been lost. Returns those whose session the
-    /// caller has to [compare](ConnectionSignal::compare). The others do it after their claim.
-    pub fn note_gap(&self) -> Vec<Arc<ConnectionSignal>> {
+    /// Makes the connections of some users fetch, because news may have been lost. Returns those whose
+    /// session the caller has to [compare](ConnectionSignal::compare). The others do it after their claim.
+    pub fn note_gap(&self, concerns: impl Fn(&[u8]) -> bool) -> Vec<Arc<ConnectionSignal>> {
         let mut signals = self.list();
         signals.retain(|signal| {
+            if signal.session().is_some_and(|session| !concerns(&session.device.user)) {
+                return false;
+            }
             signal.note_mail(0);
             let mut news = signal.news.lock();
             news.has_gap = true;
@@ -276,6 +357,7 @@ impl LocalGateways {
         let table = Arc::new(ConnectionTable {
             name: name.into(),
             signals: Mutex::default(),
+            pages: Arc::default(),
             is_closed: AtomicBool::new(false),
             closing: Event::new(),
         });
@@ -296,7 +378,13 @@ impl LocalGateways {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
+
     use super::*;
+    use crate::{command::MessageKind, limits::GATEWAY_FETCHED_BYTES_MAX};
+
+    const EPOCH: u64 = 7;
+    const EXPIRES_AT_MS: u64 = 1_000;
 
     fn session(epoch: u64) -> Session {
         let device = DeviceId::new("bob", 1);
@@ -341,8 +429,109 @@ mod tests {
         let (table, established) = add_connection();
         assert!(!established.establish(session(7)));
         let pending = table.add().unwrap();
-        let to_compare = table.note_gap();
+        let to_compare = table.note_gap(|_| true);
         assert_eq!(Vec::from_iter(to_compare.iter().map(|it| it.id)), [established.id]);
         assert!(pending.establish(session(8)));
+    }
+
+    fn message(prev_seq: u64, seq: u64) -> StoredMessage {
+        StoredMessage {
+            message_id: [0; 16],
+            from: DeviceId::new("alice", 1),
+            seq,
+            prev_seq,
+            enqueued_at_ms: 0,
+            expires_at_ms: EXPIRES_AT_MS,
+            kind: MessageKind::Content,
+            body: bytes::Bytes::from_static(&[0; 4_096]),
+        }
+    }
+
+    /// Adds a connection that has begun its first fetch.
+    fn add_reader(table: &ConnectionTable) -> Arc<ConnectionSignal> {
+        let signal = table.add().unwrap();
+        signal.establish(session(EPOCH));
+        assert_eq!(read(&signal, 0), fetch(EPOCH));
+        signal
+    }
+
+    /// `None` if the connection would wait.
+    fn read(signal: &ConnectionSignal, last_seq: u64) -> Option<NextMessages> {
+        signal.wait_for_mail(last_seq).now_or_never()?;
+        Some(signal.take_mail(last_seq, 2, 0))
+    }
+
+    fn pushed<const N: usize>(seqs: [(u64, u64); N]) -> Option<NextMessages> {
+        Some(NextMessages::Pushed(seqs.map(|(prev_seq, seq)| message(prev_seq, seq)).into()))
+    }
+
+    fn fetch(position: u64) -> Option<NextMessages> {
+        Some(NextMessages::ToFetch { position })
+    }
+
+    #[test]
+    fn pushed_messages_that_follow_each_other_need_no_fetch() {
+        let (table, _) = add_connection();
+        let signal = add_reader(&table);
+        for (prev_seq, seq) in [(0, 10), (10, 11), (10, 11), (0, 12), (12, 13)] {
+            signal.push(&table, EPOCH, message(prev_seq, seq));
+        }
+        // The first fetch has found message 10.
+        assert_eq!(read(&signal, 10), pushed([(10, 11), (0, 12)]));
+        assert_eq!(read(&signal, 12), pushed([(12, 13)]));
+        signal.push(&table, EPOCH, message(0, 12));
+        signal.note(EPOCH, SessionChange::Message { seq: 13 });
+        assert_eq!(read(&signal, 13), None);
+    }
+
+    #[test]
+    fn a_message_that_was_not_pushed_is_fetched_in_its_place() {
+        let (table, _) = add_connection();
+        let signal = add_reader(&table);
+        signal.push(&table, EPOCH, message(0, 10));
+        signal.push(&table, EPOCH, message(11, 12));
+        assert_eq!(read(&signal, 0), pushed([(0, 10)]));
+        assert_eq!(read(&signal, 10), fetch(12));
+
+        signal.push(&table, EPOCH, message(12, 13));
+        signal.note(EPOCH, SessionChange::Message { seq: 14 });
+        assert_eq!(read(&signal, 12), pushed([(12, 13)]));
+        assert_eq!(read(&signal, 13), fetch(14));
+        // The mailbox was full, so the fetch has found nothing.
+        assert_eq!(read(&signal, 13), None);
+    }
+
+    #[test]
+    fn the_store_decides_about_a_push_that_is_in_doubt() {
+        let (table, signal) = add_connection();
+        signal.establish(session(EPOCH));
+        signal.push(&table, EPOCH, message(0, 10));
+        assert_eq!(read(&signal, 0), fetch(10), "before the first fetch");
+        signal.push(&table, EPOCH, message(0, 10));
+        assert_eq!(read(&signal, 0), fetch(10), "a fetch has found it removed");
+        signal.push(&table, EPOCH + 1, message(0, 11));
+        assert_eq!(read(&signal, 0), fetch(11), "of another session");
+        signal.push(&table, EPOCH, message(0, 12));
+        assert_eq!(Some(signal.take_mail(0, 1, EXPIRES_AT_MS)), fetch(12), "expired");
+    }
+
+    #[test]
+    fn pushed_messages_beyond_the_memory_of_a_gateway_are_fetched() {
+        let (table, _) = add_connection();
+        let signals =
+            Vec::from_iter((0..GATEWAY_FETCHED_BYTES_MAX / 4_096).map(|_| add_reader(&table)));
+        for signal in &signals {
+            signal.push(&table, EPOCH, message(0, 10));
+        }
+        assert_eq!(read(&signals[0], 0), fetch(10));
+        assert_eq!(read(signals.last().unwrap(), 0), pushed([(0, 10)]));
+    }
+
+    #[test]
+    fn a_gap_in_the_news_of_other_users_costs_no_fetch() {
+        let (table, _) = add_connection();
+        let signal = add_reader(&table);
+        assert!(table.note_gap(|user| user != b"bob").is_empty());
+        assert_eq!(read(&signal, 0), None);
     }
 }

@@ -6,7 +6,7 @@ use thiserror::Error;
 
 use super::{SYSTEM_USER, types::Devices};
 use crate::{
-    DeviceId,
+    command::DeviceId,
     limits::{
         BODY_BYTES_MAX, NAME_BYTES_MAX, PUSH_TOKEN_BYTES_MAX, USER_BYTES_MAX, WATCHED_USERS_MAX,
     },
@@ -63,7 +63,7 @@ pub enum DirectoryError {
     /// The sender of a rule is the user who has it.
     #[error("invalid rule of {user} for {user}: name another sender")]
     RuleForOneself { user: Devices },
-    /// The message is from another connection.
+    /// The message is from another user's connection, or from [`peek`](super::Directory::peek).
     #[error("the message {seq} was not handed out by this connection of {device:?}")]
     NotHandedOut { device: DeviceId, seq: u64 },
     /// The login was issued before a revocation. A time in whole seconds is rounded down, so that

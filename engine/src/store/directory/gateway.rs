@@ -8,7 +8,7 @@ use super::{
     error::DirectoryError,
     registered_gateway::RegisteredGateway,
 };
-use crate::{DeviceId, PRIMARY_DEVICE};
+use crate::command::{DeviceId, PRIMARY_DEVICE};
 
 /// Holds the connections of devices. It is registered until it is closed, or until all its clones and
 /// connections are dropped. If its process dies, its devices count as offline: in a cluster, after the
@@ -60,7 +60,13 @@ impl Gateway {
         issued_at: SystemTime,
     ) -> Result<Connection, DirectoryError> {
         let device = device.into();
-        let login = DeviceLogin { device, is_shared: false, issued_at, push_token: None };
+        let login = DeviceLogin {
+            device,
+            is_shared: false,
+            earlier_tab: None,
+            issued_at,
+            push_token: None,
+        };
         Connection::open(&self.0, login).await
     }
 
@@ -77,7 +83,8 @@ impl Gateway {
     ) -> Result<Connection, DirectoryError> {
         let device = device.into();
         let push_token = Some(push_token);
-        let login = DeviceLogin { device, is_shared: false, issued_at, push_token };
+        let login =
+            DeviceLogin { device, is_shared: false, earlier_tab: None, issued_at, push_token };
         Connection::open(&self.0, login).await
     }
 
@@ -90,18 +97,17 @@ impl Gateway {
     /// user's 16 devices, under a random number. At that limit, the oldest one ends as
     /// [`Replaced`](super::ConnectionEnd::Replaced).
     ///
-    /// The first shared connection raises an embedded store to format 10, which release 0.7.0 cannot
+    /// The first shared connection raises an embedded store to format 11, which release 0.8.0 cannot
     /// open.
     ///
     /// # Errors
-    /// Also [`DirectoryError::UserHasKeys`], and [`DirectoryError::Rejected`] until a cluster is
-    /// upgraded to format 10.
+    /// Also [`DirectoryError::UserHasKeys`].
     pub async fn connect_shared(
         &self,
         user: impl AsRef<[u8]>,
         issued_at: SystemTime,
     ) -> Result<Connection, DirectoryError> {
-        self.open_shared(user.as_ref(), issued_at, None).await
+        self.open_shared(user.as_ref(), None, issued_at, None).await
     }
 
     /// Like [`Self::connect_shared`], and stores the push token of device 1. See
@@ -112,17 +118,47 @@ impl Gateway {
         issued_at: SystemTime,
         push_token: &str,
     ) -> Result<Connection, DirectoryError> {
-        self.open_shared(user.as_ref(), issued_at, Some(push_token)).await
+        self.open_shared(user.as_ref(), None, issued_at, Some(push_token)).await
+    }
+
+    /// Like [`Self::connect_shared`], for a page that reconnects. `tab` is the number in
+    /// [`Connection::device`] of its last connection, at any gateway. That connection ends as
+    /// [`Replaced`](super::ConnectionEnd::Replaced) if it is still open.
+    ///
+    /// A tab goes on collecting messages for a minute after its connection has ended. So the new
+    /// connection gets exactly what the tab has not acknowledged. If the tab is gone or unknown, or the
+    /// cluster is not yet upgraded to format 11, the connection is a new tab, and
+    /// [`Connection::is_resumed`] is false.
+    pub async fn resume_shared(
+        &self,
+        user: impl AsRef<[u8]>,
+        tab: u16,
+        issued_at: SystemTime,
+    ) -> Result<Connection, DirectoryError> {
+        self.open_shared(user.as_ref(), Some(tab), issued_at, None).await
+    }
+
+    /// Like [`Self::resume_shared`], and stores the push token of device 1. See
+    /// [`Self::connect_with_push_token`].
+    pub async fn resume_shared_with_push_token(
+        &self,
+        user: impl AsRef<[u8]>,
+        tab: u16,
+        issued_at: SystemTime,
+        push_token: &str,
+    ) -> Result<Connection, DirectoryError> {
+        self.open_shared(user.as_ref(), Some(tab), issued_at, Some(push_token)).await
     }
 
     async fn open_shared(
         &self,
         user: &[u8],
+        earlier_tab: Option<u16>,
         issued_at: SystemTime,
         push_token: Option<&str>,
     ) -> Result<Connection, DirectoryError> {
         let device = DeviceId::new(checks::copy_user(user)?, PRIMARY_DEVICE);
-        let login = DeviceLogin { device, is_shared: true, issued_at, push_token };
+        let login = DeviceLogin { device, is_shared: true, earlier_tab, issued_at, push_token };
         Connection::open(&self.0, login).await
     }
 

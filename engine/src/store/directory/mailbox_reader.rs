@@ -1,4 +1,4 @@
-//! Reads the mailbox of one connection, page by page.
+//! Reads the mailbox of one connection: page by page, or as the store pushes its messages.
 //!
 //! All progress is kept in the reader's fields, so each of its futures can be dropped at any await.
 
@@ -6,13 +6,14 @@ use std::{collections::VecDeque, sync::Arc};
 
 use super::{
     backend::{DirectoryBackend, DirectoryFuture, PageLimits, PageRequest},
-    connection_table::ConnectionSignal,
+    connection_table::{ConnectionSignal, NextMessages},
     error::DirectoryError,
     fetched_pages::{FetchedPage, FetchedPages},
 };
 use crate::{
-    DeviceId, StoredMessage,
+    command::DeviceId,
     limits::{DIRECTORY_PAGE_BYTES, DIRECTORY_PAGE_MESSAGES},
+    shard::StoredMessage,
 };
 
 /// Where a reader gets its pages.
@@ -76,7 +77,9 @@ impl MailboxReader {
                 messages_max: self.page_messages.into(),
                 bytes_max: DIRECTORY_PAGE_BYTES,
             };
-            self.fetch_page(source, limits).await?;
+            if let Some(message) = self.take_pushed_or_fetch(source, 1, limits).await?.pop_front() {
+                return Ok(message);
+            }
             if let Some(message) = self.take_first(source.signal) {
                 self.last_seq = message.seq;
                 return Ok(message);
@@ -91,7 +94,10 @@ impl MailboxReader {
         limits: PageLimits,
     ) -> Result<VecDeque<StoredMessage>, DirectoryError> {
         if self.page.is_none() {
-            self.fetch_page(source, limits).await?;
+            let pushed = self.take_pushed_or_fetch(source, limits.messages_max, limits).await?;
+            if !pushed.is_empty() {
+                return Ok(pushed);
+            }
         }
         let Some(mut page) = self.page.take() else { return Ok(VecDeque::new()) };
         let messages = page.take_all().unwrap_or_default();
@@ -102,28 +108,39 @@ impl MailboxReader {
         Ok(messages)
     }
 
-    /// Waits until [`Self::read_page`] has a page, or a reason to fetch one.
+    /// Waits until [`Self::read_page`] has messages, or a reason to fetch.
     pub(super) async fn wait_for_mail(
         &mut self,
         signal: &ConnectionSignal,
     ) -> Result<(), DirectoryError> {
         self.finish_fetch(signal).await?;
         if self.page.is_none() {
-            signal.wait_for_mail_mark().await;
+            signal.wait_for_mail(self.last_seq).await;
         }
         Ok(())
     }
 
-    async fn fetch_page(
+    /// Waits for mail. Returns the pushed messages that come next. Without any, it fetches a page.
+    async fn take_pushed_or_fetch(
         &mut self,
         source: MailboxSource<'_>,
+        pushed_max: usize,
         limits: PageLimits,
-    ) -> Result<(), DirectoryError> {
+    ) -> Result<VecDeque<StoredMessage>, DirectoryError> {
         if self.fetch.is_none() {
-            let position = source.signal.take_mail_mark().await;
-            self.fetch = Some(source.fetch(self.last_seq, position, limits));
+            source.signal.wait_for_mail(self.last_seq).await;
+            match source.signal.take_mail(self.last_seq, pushed_max, source.backend.now_ms()) {
+                NextMessages::Pushed(messages) => {
+                    self.last_seq = messages.back().map_or(self.last_seq, |last| last.seq);
+                    return Ok(messages);
+                }
+                NextMessages::ToFetch { position } => {
+                    self.fetch = Some(source.fetch(self.last_seq, position, limits));
+                }
+            }
         }
-        self.finish_fetch(source.signal).await
+        self.finish_fetch(source.signal).await?;
+        Ok(VecDeque::new())
     }
 
     async fn finish_fetch(&mut self, signal: &ConnectionSignal) -> Result<(), DirectoryError> {

@@ -8,7 +8,10 @@ use std::{
 
 use bytes::Bytes;
 
-use crate::{ALL_DEVICES, DeviceId, MessageKind, Session, StoredMessage};
+use crate::{
+    command::{ALL_DEVICES, DeviceId, MessageKind, Session},
+    shard::StoredMessage,
+};
 
 /// All devices of a user, as in `"bob"`, or one of them, as in `("bob", 2)`.
 #[derive(Clone, PartialEq, Eq)]
@@ -83,8 +86,8 @@ impl fmt::Debug for Devices {
 pub struct DeviceSession {
     /// The connected device.
     pub device: DeviceId,
-    /// The name of its gateway. It is the gateway's number if the store knows no name, as for a
-    /// session of [`Store::claim`](crate::Store::claim), in a snapshot, or in another cell.
+    /// The name of its gateway. It is the gateway's number if the store knows no name, as in a
+    /// snapshot or in another cell.
     pub gateway: Arc<str>,
     /// The incarnation of the gateway. In a cluster, it is higher after each registration.
     pub incarnation: u64,
@@ -133,12 +136,21 @@ impl DeviceStatus {
     }
 }
 
-/// A message from [`Connection::next`](super::Connection::next). It stays in the mailbox until that
-/// connection acknowledges it.
+/// A message from [`Connection::next`](super::Connection::next) or
+/// [`Directory::peek`](super::Directory::peek). It stays in the mailbox until a connection that has
+/// handed it out acknowledges it.
 #[derive(Clone)]
 pub struct Message {
     pub(super) stored: StoredMessage,
+    /// `None` for a message from `peek`.
+    pub(super) receiver: Option<MessageReceiver>,
+}
+
+/// The connection that has handed out a message.
+#[derive(Clone)]
+pub(super) struct MessageReceiver {
     pub(super) connection_id: u64,
+    pub(super) user: Bytes,
 }
 
 impl Message {

@@ -6,12 +6,16 @@ use bytes::Bytes;
 
 use super::{CallStyle, EmbeddedDirectory, INCARNATION, build_release};
 use crate::{
-    CancelClaim, Claim, ClaimWithToken, Command, CommandStatus, DeviceId, Reply, Session,
+    command::{
+        CancelClaim, Claim, ClaimWithToken, Command, CommandStatus, DeviceId, Reply, ResumeTab,
+        Session,
+    },
     limits::EMBEDDED_GATEWAY_ID,
     store::{
         StoreError,
         directory::backend::{
-            ClaimResult, ConnectionClaim, ConnectionTable, DirectoryFuture, GatewayBackend,
+            ClaimKind, ClaimResult, ConnectionClaim, ConnectionTable, DirectoryFuture,
+            GatewayBackend,
         },
         refused_error,
     },
@@ -55,7 +59,7 @@ impl GatewayBackend for EmbeddedGateway {
     }
 
     fn claim(&self, claim: ConnectionClaim<'_>) -> DirectoryFuture<'_, ClaimResult> {
-        let ConnectionClaim { device, is_shared, connection_id, issued_at_ms, push_token } = claim;
+        let ConnectionClaim { device, kind, connection_id, issued_at_ms, push_token } = claim;
         let claim = Claim {
             device: device.clone(),
             gateway_id: EMBEDDED_GATEWAY_ID,
@@ -64,15 +68,18 @@ impl GatewayBackend for EmbeddedGateway {
             push_token: Bytes::copy_from_slice(push_token.as_bytes()),
         };
         let login = ClaimWithToken { claim, token_issued_at_ms: issued_at_ms };
-        let command =
-            if is_shared { Command::ClaimShared(login) } else { Command::ClaimWithToken(login) };
+        let command = match kind {
+            ClaimKind::Exclusive => Command::ClaimWithToken(login),
+            ClaimKind::NewTab => Command::ClaimShared(login),
+            ClaimKind::ResumedTab => Command::ResumeTab(ResumeTab { login, has_user_token: false }),
+        };
         Box::pin(async move {
             self.directory.listeners.add_connection(&self.table, connection_id);
             let mut unanswered = UnansweredClaim {
                 directory: &self.directory,
                 device: &device,
                 connection_id,
-                is_shared,
+                is_shared: kind != ClaimKind::Exclusive,
                 is_answered: false,
             };
             let reply = self.directory.submit(vec![command]).await;

@@ -3,7 +3,7 @@
 
 use serde::ser::{self, Error as _, Serialize, Serializer};
 
-use crate::ValueError;
+use crate::store::ValueError;
 
 /// The deepest nesting of arrays and objects that `serde_json` reads.
 const JSON_DEPTH_MAX: usize = 127;

@@ -1,10 +1,12 @@
 //! Random commands for a few users, so that many commands concern the same mailbox.
 
 use bytes::Bytes;
-use switchboard_engine::fs::sim::Random;
+use switchboard_engine::internal::fs::sim::Random;
 use switchboard_engine::{
-    Ack, Claim, Command, DeviceId, Enqueue, MessageKind, Purge, RaiseFormat, Release, Rules, Shard,
-    Sweep, Unregister,
+    DeviceId, MessageKind, Rules,
+    internal::{
+        Ack, Claim, Command, Enqueue, Purge, RaiseFormat, Release, Shard, Sweep, Unregister,
+    },
 };
 
 const USERS: u64 = 5;

@@ -6,7 +6,7 @@
 //! Most rare points are removals of files that a crash has left behind. To reach such a point, the
 //! plan first causes a crash that leaves such files behind.
 
-use switchboard_engine::fs::sim::Random;
+use switchboard_engine::internal::fs::sim::Random;
 
 use super::point_names::{CrashPhase, CrashPoint};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use switchboard_engine::fs::sim::SimFiles;
+use switchboard_engine::internal::fs::sim::SimFiles;
 
 use super::point_names::{CrashPhase, CrashPoint, CrashPointNamer};
 

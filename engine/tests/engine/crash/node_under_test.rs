@@ -15,11 +15,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use switchboard_engine::fs::Files;
-use switchboard_engine::fs::sim::{Random, SimFiles};
-use switchboard_engine::log::{Log, PinnedEntry, Record};
+use switchboard_engine::internal::fs::Files;
+use switchboard_engine::internal::fs::sim::{Random, SimFiles};
+use switchboard_engine::internal::log::{Log, PinnedEntry, Record};
 use switchboard_engine::{
-    CheckpointError, Command, EntryPayload, GroupId, Init, LogId, Rules, Shard, ShardOptions,
+    CheckpointError, GroupId, LogId, Rules,
+    internal::{Command, EntryPayload, Init, Shard, ShardOptions},
 };
 
 use super::command_generator::{CommandGenerator, CommandSet, all_devices, random_pause_ms};

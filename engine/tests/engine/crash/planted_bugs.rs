@@ -3,7 +3,7 @@
 
 use std::iter::once;
 
-use switchboard_engine::planted::{self, PlantedBug};
+use switchboard_engine::internal::planted::{self, PlantedBug};
 
 use self::CrashRun::{Node, Store};
 use super::crash_points;

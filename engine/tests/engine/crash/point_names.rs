@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::path::{Path, PathBuf};
 
-use switchboard_engine::fs::sim::{DiskOperation, DiskOperationKind};
+use switchboard_engine::internal::fs::sim::{DiskOperation, DiskOperationKind};
 
 /// Whether the process is still opening the data directory, or is already using it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

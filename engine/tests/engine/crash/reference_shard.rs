@@ -3,13 +3,17 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use switchboard_engine::fs::{
+use switchboard_engine::internal::fs::{
     Files,
     sim::{Random, SimFiles},
 };
-use switchboard_engine::log::{Log, LogOptions, Record, WriteMethod, WriterMode};
 use switchboard_engine::{
-    Command, EntryBuilder, EntryPayload, GroupId, LogId, Reply, Shard, ShardOptions,
+    GroupId, LogId,
+    internal::{Command, EntryBuilder, EntryPayload, Reply, Shard, ShardOptions},
+};
+use switchboard_engine::{
+    LogOptions, WriteMethod,
+    internal::log::{Log, Record, WriterMode},
 };
 
 pub(crate) struct ReferenceShard {

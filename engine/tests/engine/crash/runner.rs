@@ -5,7 +5,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use switchboard_engine::fs::sim::{Random, SimFiles};
+use switchboard_engine::internal::fs::sim::{Random, SimFiles};
 
 use super::crash_plan::{CrashKind, CrashPlan, ProcessPlan};
 use super::crash_trigger::CrashTrigger;

@@ -8,11 +8,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use switchboard_engine::fs::Files;
-use switchboard_engine::fs::sim::{Random, SimFiles};
+use switchboard_engine::internal::StoreCommands as _;
+use switchboard_engine::internal::fs::Files;
+use switchboard_engine::internal::fs::sim::{Random, SimFiles};
 use switchboard_engine::{
-    Clock, Command, CommandStatus, Enqueue, GroupId, Init, LogId, ManualClock, Options, Reply,
-    RequireFormat, Rules, Store, StoreError, group_of_shard,
+    Clock, CommandStatus, GroupId, LogId, ManualClock, Options, Rules, Store, StoreError,
+    internal::{Command, Enqueue, FORMAT_NEWEST, Init, Reply, RequireFormat, group_of_shard},
 };
 
 use super::command_generator::{CommandGenerator, CommandSet, all_devices, random_pause_ms};
@@ -54,7 +55,7 @@ impl SystemUnderTest for StoreUnderTest {
             entries: Vec::new(),
             in_flight_call: Some((
                 START_MS,
-                vec![init, Command::RequireFormat(RequireFormat::new(9))],
+                vec![init, Command::RequireFormat(RequireFormat::new(FORMAT_NEWEST))],
             )),
             commands: CommandGenerator::default(),
         }

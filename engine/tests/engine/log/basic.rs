@@ -4,13 +4,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use switchboard_engine::fs::RealFiles;
-use switchboard_engine::fs::sim::SimFiles;
-use switchboard_engine::limits::STEP_ENTRY_BYTES_MAX;
-use switchboard_engine::log::{
-    AppendError, GroupState, Log, LogOpenError, LogOptions, LogStep, ReadError, Record,
+use switchboard_engine::internal::fs::RealFiles;
+use switchboard_engine::internal::fs::sim::SimFiles;
+use switchboard_engine::internal::limits::STEP_ENTRY_BYTES_MAX;
+use switchboard_engine::{
+    AppendError, LogOpenError, LogOptions, ReadError,
+    internal::log::{GroupState, Log, LogStep, Record},
 };
-use switchboard_engine::{EntryPayload, LogId};
+use switchboard_engine::{LogId, internal::EntryPayload};
 
 use super::support::{
     DIR, SEGMENT_BYTES, entry, id, open, open_with, options, payload, purge, read_indexes,

@@ -3,9 +3,9 @@
 
 use std::path::Path;
 
-use switchboard_engine::fs::sim::SimFiles;
-use switchboard_engine::fs::{Files, OpenMode};
-use switchboard_engine::log::{AppendError, LogOpenError, ReadError, inspect};
+use switchboard_engine::internal::fs::sim::SimFiles;
+use switchboard_engine::internal::fs::{Files, OpenMode};
+use switchboard_engine::{AppendError, LogOpenError, ReadError, internal::log::inspect};
 
 use super::support::{DIR, entry, id, open, payload, purge, read_indexes, segment_path};
 

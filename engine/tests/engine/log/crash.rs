@@ -7,8 +7,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use switchboard_engine::fs::sim::{Random, SimFiles};
-use switchboard_engine::log::{Log, LogOptions, LogStep, Record};
+use switchboard_engine::internal::fs::sim::{Random, SimFiles};
+use switchboard_engine::{
+    LogOptions,
+    internal::log::{Log, LogStep, Record},
+};
 
 use super::model::{LogModel, random_records};
 use super::support::{open_with, options};

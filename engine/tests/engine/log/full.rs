@@ -3,8 +3,11 @@
 use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
-use switchboard_engine::fs::sim::SimFiles;
-use switchboard_engine::log::{AppendError, Log, LogOptions, Record, SpaceLevel, WriterMode};
+use switchboard_engine::internal::fs::sim::SimFiles;
+use switchboard_engine::{
+    AppendError, LogOptions,
+    internal::log::{Log, Record, SpaceLevel, WriterMode},
+};
 
 use super::support::{SEGMENT_BYTES, entry, open_with, options, purge, read_indexes};
 

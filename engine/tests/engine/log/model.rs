@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use switchboard_engine::fs::sim::Random;
-use switchboard_engine::log::{GroupState, Log, Record};
-use switchboard_engine::{EntryPayload, GroupId, LogId};
+use switchboard_engine::internal::fs::sim::Random;
+use switchboard_engine::internal::log::{GroupState, Log, Record};
+use switchboard_engine::{GroupId, LogId, internal::EntryPayload};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 struct GroupModel {

@@ -3,9 +3,12 @@
 
 use std::sync::Arc;
 
-use switchboard_engine::fs::RealFiles;
-use switchboard_engine::fs::sim::SimFiles;
-use switchboard_engine::log::{Log, LogOptions, OldestSegment};
+use switchboard_engine::internal::fs::RealFiles;
+use switchboard_engine::internal::fs::sim::SimFiles;
+use switchboard_engine::{
+    LogOptions,
+    internal::log::{Log, OldestSegment},
+};
 
 use super::support::{
     SEGMENT_BYTES, entry, id, open, open_with, options, payload, purge, read_indexes, segment_path,
@@ -72,7 +75,7 @@ fn a_pinned_entry_and_read_bytes_outlive_purge_and_recycling() {
     assert!(disk.paths().contains(&segment_path(1)), "{:?}", disk.paths());
     assert_eq!(pinned.payload().unwrap(), payload(3, 3_000));
     let whole = payload(3, 3_000);
-    let switchboard_engine::EntryPayload::Commands(whole) = whole else { unreachable!() };
+    let switchboard_engine::internal::EntryPayload::Commands(whole) = whole else { unreachable!() };
     assert_eq!(pinned.payload_at(100, 50).unwrap(), whole.slice(100..150));
     let part = whole.slice(7..1_000);
     assert_eq!(pinned.part(7, 993, crc32fast::hash(&part)).unwrap(), part);

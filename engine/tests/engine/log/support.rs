@@ -4,9 +4,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use switchboard_engine::fs::sim::SimFiles;
-use switchboard_engine::log::{Log, LogOpenError, LogOptions, Record, WriterMode};
-use switchboard_engine::{EntryPayload, GroupId, LogId};
+use switchboard_engine::internal::fs::sim::SimFiles;
+use switchboard_engine::{GroupId, LogId, internal::EntryPayload};
+use switchboard_engine::{
+    LogOpenError, LogOptions,
+    internal::log::{Log, Record, WriterMode},
+};
 
 pub(crate) const DIR: &str = "/log";
 pub(crate) const SEGMENT_BYTES: u64 = 64 * 1024;

@@ -2,11 +2,14 @@
 
 use bytes::Bytes;
 use switchboard_engine::{
-    AccessChange, AccessCommand, AccessMark, AccessPolicy, BudgetCharge, Command, CommandStatus,
-    Enqueue, EnqueueFromUser, EntryBuilder, EntryReader, Erase, FORMAT_ACCESS, Init, MessageKind,
-    RaiseFormat, Reply, Rules, ShardOptions,
-    fs::sim::Random,
-    limits::{NEW_RECIPIENTS_BUDGET, TTL_MS_MAX, USER_REPORTS_MAX},
+    CommandStatus, MessageKind, Rules,
+    internal::{
+        AccessChange, AccessCommand, AccessMark, AccessPolicy, BudgetCharge, Command, Enqueue,
+        EnqueueFromUser, EntryBuilder, EntryReader, Erase, Init, RaiseFormat, Reply, ShardOptions,
+        fs::sim::Random,
+        limits::{NEW_RECIPIENTS_BUDGET, TTL_MS_MAX, USER_REPORTS_MAX},
+        replayed::FORMAT_ACCESS,
+    },
 };
 
 use super::support::{LogDriver, TestReplica, ack, claim, device, enqueue, enqueue_reply, id};

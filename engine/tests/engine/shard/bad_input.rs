@@ -1,7 +1,8 @@
 //! A shard refuses commands that exceed a limit, and a refused command changes nothing.
 
 use switchboard_engine::{
-    Command, CommandStatus, Enqueue, MessageKind, Reply, Rules, ShardOptions,
+    CommandStatus, MessageKind, Rules,
+    internal::{Command, Enqueue, Reply, ShardOptions},
 };
 
 use super::support::{

@@ -1,9 +1,12 @@
 //! Checkpoints, restarts, exports and imports lose nothing.
 
 use switchboard_engine::{
-    Command, CommandStatus, EntryPayload, ImportError, LogId, Rules, Shard, ShardOptions,
-    fs::{Files, sim::DiskOperationKind},
-    log::Record,
+    CommandStatus, ImportError, LogId, Rules,
+    internal::{
+        Command, EntryPayload, Shard, ShardOptions,
+        fs::{Files, sim::DiskOperationKind},
+        log::Record,
+    },
 };
 
 use super::support::{
@@ -145,7 +148,7 @@ fn an_export_is_the_same_state_on_another_disk() {
     let at = LogId::new(2, header.at.expect("applied").index + 1);
     let purge = Record::Purge { group: GROUP, upto: header.at.expect("applied") };
     to.log.append_wait(vec![purge]).expect("purge");
-    let mut entry = switchboard_engine::EntryBuilder::new(driver.now_ms);
+    let mut entry = switchboard_engine::internal::EntryBuilder::new(driver.now_ms);
     entry.push(&enqueue("bob", 0, 7, "again")).expect("fits");
     let payload = EntryPayload::Commands(entry.finish());
     let again = enqueue_reply(to.append(at, &payload).remove(0));

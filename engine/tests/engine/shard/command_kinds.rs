@@ -2,11 +2,14 @@
 
 use bytes::Bytes;
 use switchboard_engine::{
-    Claim, Command, CommandStatus, EndIncarnation, Enqueue, FORMAT_FULL_RECEIPT_LIMITS,
-    ForgetPushToken, GatewayKind, Init, InitCluster, META_GROUP, MessageKind, NO_PUSH_TOKEN,
-    Position, RaiseFormat, RegisterGateway, Reply, Rules, SetNode, Shard, ShardOpenError,
-    ShardOptions, Sweep, Unregister,
-    limits::{DAY_MS, PUSH_TOKEN_BYTES_MAX, USER_BUCKETS},
+    CommandStatus, MessageKind, Rules, ShardOpenError,
+    internal::{
+        Claim, Command, EndIncarnation, Enqueue, ForgetPushToken, GatewayKind, Init, InitCluster,
+        META_GROUP, NO_PUSH_TOKEN, Position, RaiseFormat, RegisterGateway, Reply, SetNode, Shard,
+        ShardOptions, Sweep, Unregister,
+        limits::{DAY_MS, PUSH_TOKEN_BYTES_MAX, USER_BUCKETS},
+        replayed::FORMAT_FULL_RECEIPT_LIMITS,
+    },
 };
 
 use super::support::{
@@ -104,7 +107,7 @@ fn a_full_mailbox_refuses_messages_or_drops_the_oldest() {
     both(Command::SetRules(Rules { drop_oldest: true, ..rules }));
     let reply = enqueue_reply(both(enqueue("bob", 1, 10, "x")));
     assert_eq!((reply.status, reply.dropped), (CommandStatus::Ok, 1));
-    let seq = |reply: &switchboard_engine::EnqueueReply| reply.stored[0].seq;
+    let seq = |reply: &switchboard_engine::internal::EnqueueReply| reply.stored[0].seq;
     assert_eq!(reply.stored[0].prev_seq, seq(&sent[9]));
     let page = replica.fetch(&device("bob", 1));
     let waiting: Vec<u64> = page.messages.iter().map(|m| m.seq).collect();

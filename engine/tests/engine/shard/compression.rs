@@ -4,9 +4,12 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use switchboard_engine::{
-    Command, RaiseFormat, Rules, ShardOptions,
-    fs::{Files as _, sim::Random},
-    scrub::scrub,
+    Rules,
+    internal::{
+        Command, RaiseFormat, ShardOptions,
+        fs::{Files as _, sim::Random},
+        scrub::scrub,
+    },
 };
 
 use super::support::{LogDriver, TestReplica, ack, device, enqueue};
@@ -177,7 +180,7 @@ fn a_flipped_bit_is_found_by_a_scrub_and_never_changes_a_message() {
         let name = other.file_name().unwrap().to_str().unwrap();
         copy.create_dir_all(dir).unwrap();
         let bytes = replica.files.content(other).unwrap();
-        switchboard_engine::fs::write_atomic(&copy, dir, name, &bytes).unwrap();
+        switchboard_engine::internal::fs::write_atomic(&copy, dir, name, &bytes).unwrap();
     }
     let find_faults = || scrub(&copy, Path::new("/data"), 1, &|_| {}).unwrap().faults;
     assert_eq!(find_faults(), []);

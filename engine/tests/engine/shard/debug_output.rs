@@ -4,12 +4,15 @@ use std::{fmt::Debug, path::Path};
 
 use bytes::Bytes;
 use switchboard_engine::{
-    AccessCommand, AddApiKey, ApiKeyInfo, Claim, ClaimWithToken, Command, EntryBuilder,
-    EntryPayload, EntryReader, Expiry, ForgetPushToken, Init, LogId, PublishKeys, Rules,
-    SetDeviceList, ShardOptions, ValueKey, ValueOperation, WriteValue,
-    fs::sim::{DiskOperation, DiskOperationKind},
-    log::Record,
-    steps::NewStoredReplies,
+    Expiry, LogId, Rules,
+    internal::{
+        AccessCommand, AddApiKey, ApiKeyInfo, Claim, ClaimWithToken, Command, EntryBuilder,
+        EntryPayload, EntryReader, ForgetPushToken, Init, PublishKeys, SetDeviceList, ShardOptions,
+        ValueKey, ValueOperation, WriteValue,
+        fs::sim::{DiskOperation, DiskOperationKind},
+        log::Record,
+        steps::NewStoredReplies,
+    },
 };
 
 use super::support::{GROUP, LogDriver, START_MS, TestReplica, device, enqueue, id};

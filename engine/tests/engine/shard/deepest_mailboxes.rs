@@ -1,6 +1,6 @@
 //! The search for the mailboxes with the most messages.
 
-use switchboard_engine::{Rules, ShardOptions};
+use switchboard_engine::{Rules, internal::ShardOptions};
 
 use super::support::{LogDriver, TestReplica, claim, device, enqueue};
 

@@ -3,11 +3,14 @@
 //! occur.
 
 use bytes::Bytes;
-use switchboard_engine::fs::sim::Random;
+use switchboard_engine::internal::fs::sim::Random;
 use switchboard_engine::{
-    Ack, CancelClaim, Claim, ClaimWithToken, Command, DeviceId, EndIncarnation, Enqueue, Erase,
-    GatewayKind, Init, InitCluster, META_GROUP, MarkId, MessageKind, Purge, RaiseFormat,
-    RegisterGateway, Release, Revoke, Rules, SetNode, ShardOptions, Sweep, Unregister,
+    DeviceId, MessageKind, Rules,
+    internal::{
+        Ack, CancelClaim, Claim, ClaimWithToken, Command, EndIncarnation, Enqueue, Erase,
+        GatewayKind, Init, InitCluster, META_GROUP, MarkId, Purge, RaiseFormat, RegisterGateway,
+        Release, Revoke, SetNode, ShardOptions, Sweep, Unregister,
+    },
 };
 
 use super::support::{LogDriver, START_MS, TestReplica, id};

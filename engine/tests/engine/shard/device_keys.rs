@@ -2,9 +2,12 @@
 
 use bytes::Bytes;
 use switchboard_engine::{
-    ClaimKey, ClaimedKey, Command, CommandStatus, Enqueue, EnqueueForDevices, Erase, PublishKeys,
-    PublishedKeyStatus, PublishedKeys, RaiseFormat, Reply, Rules, SetDeviceList, SetListedDevices,
-    ShardOptions, Unregister, limits::TTL_MS_MAX,
+    CommandStatus, Rules,
+    internal::{
+        ClaimKey, ClaimedKey, Command, Enqueue, EnqueueForDevices, Erase, PublishKeys,
+        PublishedKeyStatus, PublishedKeys, RaiseFormat, Reply, SetDeviceList, SetListedDevices,
+        ShardOptions, Unregister, limits::TTL_MS_MAX,
+    },
 };
 
 use super::support::{LogDriver, TestReplica, claim, device, enqueue, enqueue_reply, id};
@@ -177,11 +180,12 @@ fn an_encoded_command_has_the_announced_length() {
         Command::EnqueueForDevices(checked),
     ];
     for command in commands {
-        let mut entry = switchboard_engine::EntryBuilder::new(0);
+        let mut entry = switchboard_engine::internal::EntryBuilder::new(0);
         let before = entry.bytes();
         entry.push(&command).expect("it fits");
         assert_eq!(entry.bytes() - before, command.encoded_len(), "{command:?}");
-        let mut reader = switchboard_engine::EntryReader::new(entry.finish()).expect("an entry");
+        let mut reader =
+            switchboard_engine::internal::EntryReader::new(entry.finish()).expect("an entry");
         assert_eq!(reader.next().expect("a command").expect("readable").command, command);
     }
 }

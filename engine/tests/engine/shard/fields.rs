@@ -2,11 +2,13 @@
 //! their rules.
 
 use switchboard_engine::{
-    Command, Expiry,
-    FieldAction::{self, Add, Increment, Put, Remove, Set},
-    Fields, Reply, Rules, ShardOptions, SortedSet, ValueCondition, ValueKey, ValueKind,
-    ValueOperation, ValueOutcome, WriteValue,
-    limits::{FIELDS_BYTES_MAX, VALUE_BYTES_MAX, VALUE_KEY_BYTES_MAX},
+    Expiry, Fields, Rules, SortedSet, ValueKind,
+    internal::{
+        Command,
+        FieldAction::{self, Add, Increment, Put, Remove, Set},
+        Reply, ShardOptions, ValueCondition, ValueKey, ValueOperation, ValueOutcome, WriteValue,
+        limits::{FIELDS_BYTES_MAX, VALUE_BYTES_MAX, VALUE_KEY_BYTES_MAX},
+    },
 };
 
 use super::support::{LogDriver, TestReplica};

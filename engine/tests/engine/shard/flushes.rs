@@ -1,9 +1,12 @@
 //! A flush hides a namespace at once, and later entries free it.
 
 use switchboard_engine::{
-    Command, Expiry, Rules, ShardOptions, ValueKey,
-    ValueOperation::{self, Flush, Increment, Put},
-    WriteValue,
+    Expiry, Rules,
+    internal::{
+        Command, ShardOptions, ValueKey,
+        ValueOperation::{self, Flush, Increment, Put},
+        WriteValue,
+    },
 };
 
 use super::support::{LogDriver, TestReplica};

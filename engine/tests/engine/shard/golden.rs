@@ -5,17 +5,20 @@ use std::path::Path;
 
 use bytes::Bytes;
 use switchboard_engine::{
-    ClaimKey, Command, CommandStatus, EntryBuilder, EntryReader, Erase, FORMAT_INTENT,
-    FORMAT_NEWEST, GatewayKind, HandOverCommand, InitCluster, META_GROUP, MarkId, MessageKind,
-    PlacementIntent, PublishKeys, RaiseFormat, RegisterGateway, RequireFormat, Revoke, Rules,
-    SetDeviceList, SetNode, Shard, ShardOptions, ShardRange, SplitCommand, fs::write_atomic,
-    limits::REVOCATION_LIFE_MS,
+    CommandStatus, MessageKind, Rules,
+    internal::{
+        ClaimKey, Command, EntryBuilder, EntryReader, Erase, FORMAT_NEWEST, GatewayKind,
+        HandOverCommand, InitCluster, META_GROUP, MarkId, PlacementIntent, PublishKeys,
+        RaiseFormat, RegisterGateway, RequireFormat, Revoke, SetDeviceList, SetNode, Shard,
+        ShardOptions, ShardRange, SplitCommand, fs::write_atomic, limits::REVOCATION_LIFE_MS,
+        replayed::FORMAT_INTENT,
+    },
 };
 
 use super::marks::{cancel_bob, marked};
 use super::support::{
     GROUP, LogDriver, START_MS, TestReplica, claim, claim_tab, claim_with_token, device, enqueue,
-    with_user_token,
+    release, resume_tab, with_user_token,
 };
 
 const CHECKPOINT: &str = include_str!("golden/checkpoint-v1.hex");
@@ -26,6 +29,8 @@ const ENTRY_REMOVAL: &str = include_str!("golden/entry-removal-v10.hex");
 const EXPORT_REMOVAL: &str = include_str!("golden/export-removal-v10.hex");
 const ENTRY_USER_TOKENS: &str = include_str!("golden/entry-user-tokens-v11.hex");
 const EXPORT_USER_TOKENS: &str = include_str!("golden/export-user-tokens-v11.hex");
+const ENTRY_ENDED_TABS: &str = include_str!("golden/entry-ended-tabs-v11.hex");
+const EXPORT_ENDED_TABS: &str = include_str!("golden/export-ended-tabs-v11.hex");
 const EXPORT_2: &str = include_str!("golden/export-v2.hex");
 const EXPORT_9: &str = include_str!("golden/export-v9.hex");
 const ENTRY_MARKS: &str = include_str!("golden/entry-marks-v10.hex");
@@ -70,7 +75,7 @@ fn to_hex(bytes: &[u8]) -> String {
     lines.collect::<Vec<String>>().join("\n") + "\n"
 }
 
-fn from_hex(hex: &str) -> Vec<u8> {
+pub(super) fn from_hex(hex: &str) -> Vec<u8> {
     let digits: Vec<char> = hex.chars().filter(|c| !c.is_whitespace()).collect();
     let byte = |pair: &[char]| u8::from_str_radix(&pair.iter().collect::<String>(), 16);
     digits.chunks(2).map(|pair| byte(pair).expect("hexadecimal")).collect()
@@ -338,6 +343,26 @@ fn the_bytes_of_a_tab_in_an_entry_and_in_an_export_are_stable() {
 }
 
 #[test]
+fn the_bytes_of_an_ended_tab_and_of_an_unused_primary_device_are_stable() {
+    let tab = device("bob", 40_000);
+    let (entry, replica, export) = encode_and_apply(&[
+        Command::RaiseFormat(RaiseFormat { to: 11 }),
+        claim_tab(&tab, 5, START_MS),
+        with_user_token(resume_tab(&tab, 6, START_MS)),
+        release(&tab, 0),
+        enqueue("bob", 0, 1, "for the ended tab"),
+        claim(&device("ann", 2), 7),
+        enqueue("ann", 2, 2, "for one device"),
+    ]);
+    assert_golden("entry-ended-tabs-v11.hex", &entry, ENTRY_ENDED_TABS);
+    assert_golden("export-ended-tabs-v11.hex", &export, EXPORT_ENDED_TABS);
+    let other = TestReplica::new(2, ShardOptions::default());
+    other.shard.import(&mut &export[..]).expect("import");
+    assert_eq!(other.shard.state_hash(), replica.shard.state_hash());
+    assert_eq!(other.fetch(&tab).messages[0].body, "for the ended tab");
+}
+
+#[test]
 fn the_bytes_of_sorted_sets_and_long_keys_in_an_entry_and_in_an_export_are_stable() {
     let (entry, _, export) = encode_and_apply(&super::fields::sample_sorted_set_commands());
     assert_golden("entry-sorted-sets-v7.hex", &entry, ENTRY_SORTED_SETS);
@@ -361,7 +386,7 @@ fn the_bytes_of_values_in_an_entry_and_in_an_export_are_stable() {
 fn the_bytes_of_a_batch_in_an_entry_are_stable() {
     let commands = super::values::sample_commands();
     let writes = commands[..2].iter().flat_map(Command::value_writes).cloned();
-    let mut batch = switchboard_engine::ValueBatch::new(writes.collect());
+    let mut batch = switchboard_engine::internal::ValueBatch::new(writes.collect());
     (batch.request, batch.writes[0].counts_compactly) = (Some(([9; 16], 300)), true);
     let batch = Command::WriteBatch(batch);
     let mut entry = EntryBuilder::new(START_MS);
@@ -402,7 +427,9 @@ fn the_bytes_of_a_split_in_an_entry_and_in_exports_are_stable() {
 
 #[test]
 fn the_bytes_of_a_removed_cell_are_stable_and_its_gateways_have_ended() {
-    use switchboard_engine::{CellCommand, CellGateways, CellMap, CellPhase, codec::ByteReader};
+    use switchboard_engine::internal::{
+        CellCommand, CellGateways, CellMap, CellPhase, codec::ByteReader,
+    };
     let mut map = Box::<CellMap>::default();
     let mut gateways = CellGateways::default();
     map.cells = vec![Default::default(); 2];
@@ -430,7 +457,7 @@ fn the_bytes_of_a_removed_cell_are_stable_and_its_gateways_have_ended() {
 
 #[test]
 fn the_bytes_of_cells_in_an_entry_and_in_exports_are_stable() {
-    use switchboard_engine::{CellCommand, CellGateways, CellMap};
+    use switchboard_engine::internal::{CellCommand, CellGateways, CellMap};
     let successor = ShardRange::new(0, 2).unwrap().group_at_version(1).unwrap();
     let mut map = Box::<CellMap>::default();
     let mut gateways = CellGateways::default();

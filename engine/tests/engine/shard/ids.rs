@@ -2,7 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use switchboard_engine::{CommandStatus, Rules, ShardOptions, fs::Files};
+use switchboard_engine::{
+    CommandStatus, Rules,
+    internal::{ShardOptions, fs::Files},
+};
 
 use super::support::{GROUP, LogDriver, TestReplica, enqueue, enqueue_reply};
 

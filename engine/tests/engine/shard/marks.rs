@@ -2,9 +2,12 @@
 
 use bytes::Bytes;
 use switchboard_engine::{
-    ALL_DEVICES, CancelClaim, ClaimReply, Command, CommandStatus, EntryBuilder, EntryReader, Erase,
-    FORMAT_CALL_MARKS, HandOverCommand, MarkId, PublishKeys, Purge, RaiseFormat, Reply, Revoke,
-    Rules, ShardOptions, ShardRange, Unregister, limits::MARK_LIFE_MS,
+    ALL_DEVICES, CommandStatus, Rules,
+    internal::{
+        CancelClaim, ClaimReply, Command, EntryBuilder, EntryReader, Erase, FORMAT_OLDEST_SERVED,
+        HandOverCommand, MarkId, PublishKeys, Purge, RaiseFormat, Reply, Revoke, ShardOptions,
+        ShardRange, Unregister, limits::MARK_LIFE_MS,
+    },
 };
 
 use super::{
@@ -14,7 +17,7 @@ use super::{
 
 pub(super) struct TestShard {
     pub(super) replica: TestReplica,
-    driver: LogDriver,
+    pub(super) driver: LogDriver,
 }
 
 impl TestShard {
@@ -22,7 +25,13 @@ impl TestShard {
         let replica = TestReplica::new(1, ShardOptions::default());
         let driver = LogDriver::initialize(&[&replica], Rules::default());
         let mut shard = Self { replica, driver };
-        shard.propose(Command::RaiseFormat(RaiseFormat { to: FORMAT_CALL_MARKS }));
+        shard.propose(Command::RaiseFormat(RaiseFormat { to: FORMAT_OLDEST_SERVED }));
+        shard
+    }
+
+    pub(super) fn in_format_11() -> Self {
+        let mut shard = Self::new();
+        shard.propose(Command::RaiseFormat(RaiseFormat { to: 11 }));
         shard
     }
 
@@ -204,7 +213,7 @@ fn a_mark_around_a_message_or_another_mark_is_refused() {
     let mut builder = EntryBuilder::new(1);
     builder.push(&marked(Command::Tick)).unwrap();
     let entry = builder.finish();
-    let (head, command) = entry.split_at(switchboard_engine::command::ENTRY_HEAD_BYTES);
+    let (head, command) = entry.split_at(switchboard_engine::internal::command::ENTRY_HEAD_BYTES);
     let (mark, _tick) = command.split_at(command.len() - 1);
     let nested = [head, mark, command].concat();
     assert!(EntryReader::new(nested.into()).unwrap().next().unwrap().is_err());

@@ -10,10 +10,12 @@ use std::{
 
 use futures::{FutureExt as _, StreamExt as _};
 use switchboard_engine::{
-    ChangeQueueOptions, Command, Expiry, ImportError, Rules, Shard, ShardOptions, ShardRange,
-    SharedChangeLimit, ValueKey,
-    ValueOperation::{self, Delete, Put},
-    WriteValue,
+    Expiry, ImportError, Rules,
+    internal::{
+        ChangeQueueOptions, Command, Shard, ShardOptions, ShardRange, SharedChangeLimit, ValueKey,
+        ValueOperation::{self, Delete, Put},
+        WriteValue,
+    },
 };
 
 use super::support::{LogDriver, TestReplica};

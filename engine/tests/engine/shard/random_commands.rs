@@ -2,16 +2,19 @@
 //! A failure prints the seed that reproduces it.
 
 use switchboard_engine::{
-    Command, Erase, FORMAT_NEWEST, Position, Purge, RaiseFormat, Revoke, Rules, ShardOptions,
-    fs::sim::Random,
-    limits::{DAY_MS, TTL_MS_MAX},
+    Rules,
+    internal::{
+        Command, Erase, FORMAT_NEWEST, Position, Purge, RaiseFormat, Revoke, ShardOptions,
+        fs::sim::Random,
+        limits::{DAY_MS, ENDED_TAB_LIFE_MS, TTL_MS_MAX},
+    },
 };
 
 use super::{
     shard_model::{ShardModel, check_reply, check_totals, check_users},
     support::{
         LogDriver, TestReplica, ack, claim, claim_tab, claim_with_token, device, enqueue, release,
-        with_user_token,
+        resume_tab, with_user_token,
     },
 };
 
@@ -45,7 +48,8 @@ fn run_with_seed(seed: u64) {
             random_command(&mut random, &model, &mut next_message)
         };
         if matches!(command, Command::Tick) {
-            driver.now_ms += random.below(TTL_MS_MAX / 20);
+            let step_ms_max = if random.one_in(2) { ENDED_TAB_LIFE_MS } else { TTL_MS_MAX / 10 };
+            driver.now_ms += random.below(step_ms_max);
         }
         let reply = driver.propose_one(&[&one, &two], command.clone());
         model.advance_to(driver.now_ms);
@@ -69,10 +73,10 @@ fn run_with_seed(seed: u64) {
 
 fn random_command(random: &mut Random, model: &ShardModel, next_message: &mut u64) -> Command {
     let user = USERS[random.below(USERS.len() as u64) as usize];
-    let numbers = model.device_numbers(&user.into());
+    let numbers = model.stored_numbers(&user.into());
     let known = device(user, numbers[random.below(numbers.len() as u64) as usize]);
     let state = model.device(&known);
-    match random.below(22) {
+    match random.below(26) {
         0..=8 => {
             let is_repeat = *next_message > 0 && random.below(6) == 0;
             let number = if is_repeat { random.below(*next_message) } else { *next_message };
@@ -87,7 +91,7 @@ fn random_command(random: &mut Random, model: &ShardModel, next_message: &mut u6
             if random.one_in(2) { with_user_token(claim) } else { claim }
         }
         10..=11 => claim(&device(user, 1 + random.below(4) as u16), 1),
-        12 => {
+        12 | 22..=23 => {
             let epoch = state.session.map_or(1, |session| session.epoch);
             release(&known, if random.one_in(3) { epoch - 1 } else { epoch })
         }
@@ -107,6 +111,11 @@ fn random_command(random: &mut Random, model: &ShardModel, next_message: &mut u6
         18..=19 => {
             let tab = device(user, 2 + random.below(6) as u16);
             let claim = claim_tab(&tab, 1 + random.below(3), model.now_ms - random.below(DAY_MS));
+            if random.one_in(2) { with_user_token(claim) } else { claim }
+        }
+        24..=25 => {
+            let tab = device(user, known.device.max(2));
+            let claim = resume_tab(&tab, 1 + random.below(3), model.now_ms - random.below(DAY_MS));
             if random.one_in(2) { with_user_token(claim) } else { claim }
         }
         _ => Command::Tick,

@@ -5,12 +5,15 @@ use std::path::Path;
 
 use bytes::Bytes;
 use switchboard_engine::{
-    AccessChange, AccessCommand, AccessMark, AccessPolicy, Ack, Claim, ClaimKey, Command,
-    CommandStatus, DeviceId, Enqueue, EnqueueFromUser, Erase, ForgetPushToken, HandOverCommand,
-    MessageKind, PublishKeys, Purge, RaiseFormat, Reply, Revoke, Rules, SetDeviceList,
-    SetListedDevices, Shard, ShardOptions, ShardRange, Sweep, Unregister,
-    fs::sim::Random,
-    limits::{DAY_MS, REVOCATION_LIFE_MS, REVOCATIONS_MAX},
+    CommandStatus, DeviceId, MessageKind, Rules,
+    internal::{
+        AccessChange, AccessCommand, AccessMark, AccessPolicy, Ack, Claim, ClaimKey, Command,
+        Enqueue, EnqueueFromUser, Erase, ForgetPushToken, HandOverCommand, PublishKeys, Purge,
+        RaiseFormat, Reply, Revoke, SetDeviceList, SetListedDevices, Shard, ShardOptions,
+        ShardRange, Sweep, Unregister,
+        fs::sim::Random,
+        limits::{DAY_MS, REVOCATION_LIFE_MS, REVOCATIONS_MAX},
+    },
 };
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 

@@ -2,21 +2,24 @@
 //! old cluster.
 
 use switchboard_engine::{
-    CheckpointError, GatewayKind, ImportError, InitCluster, META_GROUP, Placement, RegisterGateway,
-    Reply, Restoration, Rules, SetNode, SetPlacement, Shard, ShardOptions,
+    CheckpointError, ImportError, Rules,
+    internal::{
+        GatewayKind, InitCluster, META_GROUP, Placement, RegisterGateway, Reply, Restoration,
+        SetNode, SetPlacement, Shard, ShardOptions,
+    },
 };
 
 use super::support::{
     GROUP, LogDriver, TestReplica, claim, claim_reply, device, enqueue, enqueue_reply,
 };
 
-fn export_shard(shard: &Shard) -> Vec<u8> {
+pub(super) fn export_shard(shard: &Shard) -> Vec<u8> {
     let mut bytes = Vec::new();
     shard.export(&mut bytes).expect("exported");
     bytes
 }
 
-fn restoration(generation: u8) -> Restoration {
+pub(super) fn restoration(generation: u8) -> Restoration {
     Restoration { generation, membership: b"members".as_slice().into(), cluster_id: [9; 16] }
 }
 
@@ -60,14 +63,14 @@ fn a_restored_meta_group_has_no_nodes_and_higher_incarnations() {
     let from = TestReplica::of_group(3, META_GROUP);
     let mut driver = LogDriver::new();
     let init = InitCluster { cluster_id: [1; 16], shards: 4, generation: 3 };
-    driver.propose_one(&[&from], switchboard_engine::Command::InitCluster(init));
+    driver.propose_one(&[&from], switchboard_engine::internal::Command::InitCluster(init));
     let set = SetNode { node_id: 1, address: "a:1".to_owned(), disk_id: [1; 16] };
-    driver.propose_one(&[&from], switchboard_engine::Command::SetNode(set));
+    driver.propose_one(&[&from], switchboard_engine::internal::Command::SetNode(set));
     let placed = SetPlacement { shard: 2, replicas: vec![1] };
-    driver.propose_one(&[&from], switchboard_engine::Command::SetPlacement(placed));
+    driver.propose_one(&[&from], switchboard_engine::internal::Command::SetPlacement(placed));
     from.shard.meta(|meta| assert!(!meta.placement().may_have_replica(2, 7)));
     let register = || {
-        switchboard_engine::Command::RegisterGateway(RegisterGateway {
+        switchboard_engine::internal::Command::RegisterGateway(RegisterGateway {
             name: "gateway".to_owned(),
             address: "g:1".to_owned(),
             kind: GatewayKind::Gateway,

@@ -1,10 +1,12 @@
 //! Revoked login tokens, and erased users.
 
 use switchboard_engine::{
-    ALL_DEVICES, ClaimReply, Command, CommandStatus, CorrectDate, DeviceId, Erase, EraseReply,
-    HandOverCommand, MessageKind, RaiseFormat, Reply, Revoke, RevokeReply, Rules, ShardOptions,
-    ShardRange,
-    limits::{REVOCATION_LIFE_MS, REVOCATIONS_MAX},
+    ALL_DEVICES, CommandStatus, DeviceId, EraseReply, MessageKind, Rules,
+    internal::{
+        ClaimReply, Command, CorrectDate, Erase, HandOverCommand, RaiseFormat, Reply, Revoke,
+        RevokeReply, ShardOptions, ShardRange,
+        limits::{REVOCATION_LIFE_MS, REVOCATIONS_MAX},
+    },
 };
 
 use super::support::{

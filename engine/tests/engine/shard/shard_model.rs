@@ -5,9 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use switchboard_engine::{
-    ALL_DEVICES, Claim, ClaimReply, ClaimWithToken, Command, CommandStatus, DeviceEnqueueReply,
-    DeviceId, Enqueue, FORMAT_FULL_RECEIPT_LIMITS, FormatFeature, MessageKind, PRIMARY_DEVICE,
-    Reply, Rules, Session, Shard, TabRefusal, limits::REVOCATION_LIFE_MS,
+    ALL_DEVICES, CommandStatus, DeviceId, MessageKind, PRIMARY_DEVICE, Rules, Session,
+    internal::{
+        Claim, ClaimReply, ClaimWithToken, Command, DeviceEnqueueReply, Enqueue, EnqueueReply,
+        FormatFeature, Reply, Shard, TabRefusal,
+        limits::{ENDED_TAB_LIFE_MS, REVOCATION_LIFE_MS},
+        replayed::{
+            FORMAT_FULL_RECEIPT_LIMITS, FORMAT_LISTED_DEVICES, FORMAT_UNLIMITED_REVOCATIONS,
+        },
+    },
 };
 
 /// A message in a mailbox, with all fields that a fetch returns.
@@ -34,9 +40,12 @@ pub(crate) struct ModelDevice {
     pub(crate) session: Option<ModelSession>,
     pub(crate) last_seen_ms: u64,
     pub(crate) mailbox: Vec<ModelMessage>,
-    /// Whether the device is removed when its session ends, because its user was erased.
+    /// Whether the device is removed when its session ends: its user was erased, or it is a tab that has
+    /// missed a message.
     is_erased: bool,
     is_tab: bool,
+    /// Set for an ended tab.
+    tab_expiry_ms: Option<u64>,
 }
 
 impl ModelDevice {
@@ -66,12 +75,6 @@ impl ModelDevice {
             self.mailbox.remove(oldest);
         }
     }
-
-    fn end_session(&mut self, now_ms: u64) -> Option<ModelSession> {
-        let ended = self.session.take()?;
-        self.last_seen_ms = now_ms;
-        Some(ended)
-    }
 }
 
 /// The expected reply to an enqueue.
@@ -97,7 +100,10 @@ pub(crate) struct ShardModel {
     /// The seq of each message id, and when the message was stored.
     ids: BTreeMap<ModelMessageId, (u64, u64)>,
     /// The seqs of the messages that no new device inherits.
-    for_primary_alone: BTreeSet<u64>,
+    for_one_device: BTreeSet<u64>,
+    /// The users whose first device had another number, and whether that is certain. A shard may have
+    /// forgotten a login of the primary device, so the model then follows the next message.
+    unused_primaries: BTreeMap<Bytes, bool>,
     /// Position and time of the latest revocation of each device. Device 0 stands for all devices
     /// of the user.
     revocations: BTreeMap<DeviceId, (u64, u64)>,
@@ -118,7 +124,8 @@ impl ShardModel {
             now_ms,
             devices: BTreeMap::new(),
             ids: BTreeMap::new(),
-            for_primary_alone: BTreeSet::new(),
+            for_one_device: BTreeSet::new(),
+            unused_primaries: BTreeMap::new(),
             revocations: BTreeMap::new(),
             operator_revocations: BTreeMap::new(),
             long_revoked_epochs: BTreeSet::new(),
@@ -126,13 +133,14 @@ impl ShardModel {
         }
     }
 
-    /// Sets log time, removes expired messages and forgets old revocations.
+    /// Sets log time, removes expired messages and tabs, and forgets old revocations.
     pub(crate) fn advance_to(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
+        self.devices.retain(|_, device| device.tab_expiry_ms.is_none_or(|at_ms| at_ms > now_ms));
         for device in self.devices.values_mut() {
             device.mailbox.retain(|message| message.expires_at_ms > now_ms);
         }
-        if FormatFeature::UnlimitedRevocations.is_in(self.format) {
+        if self.format >= FORMAT_UNLIMITED_REVOCATIONS {
             self.long_revoked_epochs = self.revoked_epochs();
         }
         for revocations in [&mut self.revocations, &mut self.operator_revocations] {
@@ -140,8 +148,15 @@ impl ShardModel {
         }
     }
 
-    /// The numbers of a user's devices, ascending.
+    /// The numbers of a user's devices, ascending, without ended tabs.
     pub(crate) fn device_numbers(&self, user: &Bytes) -> Vec<u16> {
+        let mut numbers = self.stored_numbers(user);
+        numbers.retain(|it| self.device(&DeviceId::new(user.clone(), *it)).tab_expiry_ms.is_none());
+        numbers
+    }
+
+    /// Like [`Self::device_numbers`], with ended tabs.
+    pub(crate) fn stored_numbers(&self, user: &Bytes) -> Vec<u16> {
         let registered = self.devices.keys().filter(|id| id.user == *user).map(|id| id.device);
         let mut numbers: Vec<u16> = registered.chain([PRIMARY_DEVICE]).collect();
         numbers.sort_unstable();
@@ -167,6 +182,51 @@ impl ShardModel {
         self.ended_tabs.extend(self.devices.remove(tab).and_then(|tab| tab.session));
     }
 
+    fn is_resumable(&self, id: &DeviceId) -> bool {
+        let ModelDevice { session, is_tab, is_erased, .. } = self.device(id);
+        let is_revoked = session.is_some_and(|it| self.revoked_epochs().contains(&it.epoch));
+        FormatFeature::ResumedTabs.is_in(self.format) && is_tab && !is_erased && !is_revoked
+    }
+
+    /// Applies to the tab `id`, or to all tabs of a primary device.
+    fn forbid_resuming(&mut self, id: &DeviceId) {
+        if !FormatFeature::ResumedTabs.is_in(self.format) {
+            return;
+        }
+        for tab in self.tabs_of(&id.user) {
+            if tab == *id || id.device == PRIMARY_DEVICE {
+                self.devices.entry(tab).or_default().is_erased = true;
+            }
+        }
+        self.remove_ended();
+    }
+
+    fn end_session(&mut self, id: &DeviceId) -> Option<ModelSession> {
+        let tab_expiry_ms = self.is_resumable(id).then_some(self.now_ms + ENDED_TAB_LIFE_MS);
+        let device = self.devices.get_mut(id)?;
+        let ended = device.session.take()?;
+        device.last_seen_ms = self.now_ms;
+        device.tab_expiry_ms = tab_expiry_ms;
+        self.remove_ended();
+        Some(ended)
+    }
+
+    /// True if the user has a device besides the primary one that is not erased.
+    fn has_other_device(&self, user: &Bytes) -> bool {
+        self.devices.iter().any(|(id, device)| {
+            id.user == *user && id.device != PRIMARY_DEVICE && (device.is_tab || !device.is_erased)
+        })
+    }
+
+    /// Whether a message for all devices leaves out the primary one. `was_skipped` is what the shard did.
+    fn skips_primary(&mut self, user: &Bytes, was_skipped: bool) -> bool {
+        let Some(is_certain) = self.unused_primaries.remove(user) else { return false };
+        if is_certain || was_skipped {
+            self.unused_primaries.insert(user.clone(), true);
+        }
+        is_certain || was_skipped
+    }
+
     pub(crate) fn session_count(&self) -> usize {
         self.devices.values().filter(|device| device.session.is_some()).count()
     }
@@ -177,14 +237,16 @@ impl ShardModel {
 
     /// Applies an enqueue. A shard remembers a message id for at least the dedup horizon, and for
     /// at most an eighth longer. In that last eighth, a repeat may or may not count as a duplicate,
-    /// so the model follows the shard (`was_duplicate`).
+    /// so the model follows the shard's `reply`.
     pub(crate) fn enqueue(
         &mut self,
         c: &Enqueue,
         seq: u64,
-        was_duplicate: bool,
+        reply: &EnqueueReply,
     ) -> ExpectedEnqueue {
-        let has_recipient = FormatFeature::ListedDevices.is_in(self.format);
+        let was_duplicate = reply.status == CommandStatus::Duplicate;
+        let was_skipped = reply.stored.iter().all(|stored| stored.device != PRIMARY_DEVICE);
+        let has_recipient = self.format >= FORMAT_LISTED_DEVICES;
         let id = (has_recipient.then(|| c.to_user.clone()), c.message_id);
         let known = self.ids.get(&id).or_else(|| self.ids.get(&(None, c.message_id)));
         if let Some((original, at_ms)) = known.copied() {
@@ -199,26 +261,45 @@ impl ShardModel {
         let mut lasting = self.device_numbers(&c.to_user);
         lasting.retain(|number| tabs.iter().all(|tab| tab.device != *number));
         let numbers = match c.to_device {
+            0 if self.skips_primary(&c.to_user, was_skipped) => lasting[1..].to_vec(),
             0 => lasting,
             number if lasting.contains(&number) => vec![number],
             _ => return ExpectedEnqueue::New(CommandStatus::Invalid, Vec::new()),
         };
         let mut stored: Vec<DeviceEnqueueReply> =
             numbers.iter().map(|n| self.store_message(c, *n, seq)).collect();
-        if stored[0].device == PRIMARY_DEVICE && stored[0].status == CommandStatus::Ok {
-            for tab in &tabs {
-                let copy = self.store_message(c, tab.device, seq);
-                if copy.status == CommandStatus::Ok { stored.push(copy) } else { self.end_tab(tab) }
-            }
+        let is_stored = |stored: &DeviceEnqueueReply| stored.status == CommandStatus::Ok;
+        if stored[0].device == PRIMARY_DEVICE && is_stored(&stored[0]) {
+            stored.extend(tabs.iter().filter_map(|tab| self.copy_to_tab(c, tab, seq)));
+        } else if stored[0].device == PRIMARY_DEVICE && stored.iter().any(is_stored) {
+            self.forbid_resuming(&DeviceId::new(c.to_user.clone(), PRIMARY_DEVICE));
         }
         if stored.iter().all(|stored| stored.status == CommandStatus::MailboxFull) {
             return ExpectedEnqueue::New(CommandStatus::MailboxFull, stored);
         }
         self.ids.insert(id, (seq, self.now_ms));
-        if c.to_device == PRIMARY_DEVICE && self.format >= 9 {
-            self.for_primary_alone.insert(seq);
+        let marks_any_device = FormatFeature::UnusedPrimary.is_in(self.format);
+        if (c.to_device == PRIMARY_DEVICE && self.format >= 9)
+            || (c.to_device != 0 && marks_any_device)
+        {
+            self.for_one_device.insert(seq);
         }
         ExpectedEnqueue::New(CommandStatus::Ok, stored)
+    }
+
+    /// Returns the reply of a tab that has a session and room.
+    fn copy_to_tab(&mut self, c: &Enqueue, tab: &DeviceId, seq: u64) -> Option<DeviceEnqueueReply> {
+        let before = self.device(tab);
+        let copy = self.store_message(c, tab.device, seq);
+        if copy.status != CommandStatus::Ok {
+            self.end_tab(tab);
+            return None;
+        }
+        let has_dropped = self.device(tab).mailbox.len() <= before.mailbox.len();
+        if has_dropped {
+            self.forbid_resuming(tab);
+        }
+        before.session.map(|_| copy)
     }
 
     fn find_in_mailboxes(&self, c: &Enqueue, seq: u64) -> Vec<DeviceEnqueueReply> {
@@ -275,15 +356,26 @@ impl ShardModel {
         connection_id: u64,
         has_backlog: bool,
     ) -> Option<(Option<ModelSession>, u16)> {
+        let primary = self.device(&primary_of(id));
+        let is_first = FormatFeature::UnusedPrimary.is_in(self.format)
+            && id.device != PRIMARY_DEVICE
+            && primary.session.is_none()
+            && !self.has_other_device(&id.user);
+        if id.device == PRIMARY_DEVICE {
+            self.unused_primaries.remove(&id.user);
+        }
         let replaced_tab = self.replace_tab(id);
         let mut evicted = 0;
-        if replaced_tab.is_none() && self.lacks_room_for(id) {
+        if self.lacks_room_for(id) {
             evicted = self.find_idle_device(&id.user)?;
             self.devices.remove(&DeviceId { user: id.user.clone(), device: evicted });
         }
-        if FormatFeature::ListedDevices.is_in(self.format) && !self.devices.contains_key(id) {
+        if self.format >= FORMAT_LISTED_DEVICES && !self.devices.contains_key(id) {
             let mailbox = self.inherit_messages(id, has_backlog);
             self.devices.insert(id.clone(), ModelDevice { mailbox, ..<_>::default() });
+        }
+        if is_first {
+            self.unused_primaries.insert(id.user.clone(), primary.last_seen_ms == 0);
         }
         let device = self.devices.entry(id.clone()).or_default();
         device.last_seen_ms = self.now_ms;
@@ -295,12 +387,18 @@ impl ShardModel {
     /// What a new device gets of the messages for a primary device that has not logged in. A shard may
     /// forget an earlier login, so the model then follows the shard (`has_backlog`).
     fn inherit_messages(&self, new: &DeviceId, has_backlog: bool) -> Vec<ModelMessage> {
-        let ModelDevice { mut mailbox, session, last_seen_ms, .. } = self.device(&primary_of(new));
-        if session.is_some() || (last_seen_ms > 0 && !has_backlog) {
+        let skips_primary = self.unused_primaries.contains_key(&new.user);
+        let mut receivers = self.devices.iter().filter(|(id, it)| {
+            id.user == new.user && !it.is_tab && !(skips_primary && id.device == PRIMARY_DEVICE)
+        });
+        let Some((id, first)) = receivers.next() else { return Vec::new() };
+        let has_logged_in = first.session.is_some() || (first.last_seen_ms > 0 && !has_backlog);
+        if !skips_primary && (id.device != PRIMARY_DEVICE || has_logged_in) {
             return Vec::new();
         }
-        mailbox.retain(|it| !it.is_receipt && !self.for_primary_alone.contains(&it.seq));
-        for (_, other) in self.devices.iter().filter(|(id, it)| id.user == new.user && !it.is_tab) {
+        let mut mailbox = first.mailbox.clone();
+        mailbox.retain(|it| !it.is_receipt && !self.for_one_device.contains(&it.seq));
+        for (_, other) in receivers {
             mailbox.retain(|message| other.mailbox.iter().any(|it| it.seq == message.seq));
         }
         mailbox
@@ -316,24 +414,42 @@ impl ShardModel {
             return Err(TabRefusal::NumberTaken);
         }
         let replaced = self.replace_tab(id);
-        if replaced.is_none() && self.lacks_room_for(id) {
+        if self.lacks_room_for(id) {
             return Err(TabRefusal::TooManyDevices);
         }
+        self.unused_primaries.remove(&id.user);
         let mailbox = self.device(&primary_of(id)).mailbox;
         let tab = ModelDevice { session: Some(session), mailbox, is_tab: true, ..<_>::default() };
         self.devices.insert(id.clone(), tab);
         Ok(replaced)
     }
 
+    /// Returns the session that the tab still had.
+    fn resume_tab(
+        &mut self,
+        id: &DeviceId,
+        session: ModelSession,
+    ) -> Result<Option<ModelSession>, TabRefusal> {
+        if !self.is_resumable(id) {
+            return Err(TabRefusal::NotResumable);
+        }
+        let tab = self.devices.entry(id.clone()).or_default();
+        tab.tab_expiry_ms = None;
+        Ok(tab.session.replace(session))
+    }
+
     fn lacks_room_for(&self, id: &DeviceId) -> bool {
-        let numbers = self.device_numbers(&id.user);
+        let numbers = self.stored_numbers(&id.user);
         !numbers.contains(&id.device) && numbers.len() >= usize::from(self.rules.devices_max)
     }
 
     fn replace_tab(&mut self, id: &DeviceId) -> Option<ModelSession> {
         let mut tabs = self.tabs_of(&id.user);
         tabs.retain(|tab| tab == id || self.lacks_room_for(id));
-        let oldest = tabs.iter().min_by_key(|tab| self.device(tab).session.map(|it| it.epoch))?;
+        let ended = tabs.iter().filter(|tab| self.device(tab).session.is_none());
+        let oldest = ended.min_by_key(|tab| self.device(tab).tab_expiry_ms).or_else(|| {
+            tabs.iter().min_by_key(|tab| self.device(tab).session.map(|it| it.epoch))
+        })?;
         self.devices.remove(oldest)?.session
     }
 
@@ -350,11 +466,8 @@ impl ShardModel {
     }
 
     pub(crate) fn release(&mut self, id: &DeviceId, epoch: u64) -> Option<ModelSession> {
-        let device = self.devices.get_mut(id)?;
-        device.session.filter(|session| epoch == 0 || session.epoch == epoch)?;
-        let ended = device.end_session(self.now_ms);
-        self.remove_ended();
-        ended
+        self.device(id).session.filter(|session| epoch == 0 || session.epoch == epoch)?;
+        self.end_session(id)
     }
 
     /// Returns the ended session and the number of removed messages.
@@ -378,7 +491,8 @@ impl ShardModel {
         if epoch != 0 && session.is_none_or(|session| session.epoch != epoch) {
             return None;
         }
-        let Some(device) = self.devices.get_mut(id) else { return Some((0, 0)) };
+        let device = self.devices.get_mut(id).filter(|device| device.tab_expiry_ms.is_none());
+        let Some(device) = device else { return Some((0, 0)) };
         let before = device.mailbox.len();
         let tail = device.tail();
         device.mailbox.retain(|w| w.seq > up_to_seq && !seqs.contains(&w.seq));
@@ -392,6 +506,7 @@ impl ShardModel {
 
     /// Returns the number of removed messages and the bytes of their bodies.
     pub(crate) fn purge(&mut self, id: &DeviceId) -> (u64, u64) {
+        self.forbid_resuming(id);
         if id.device == PRIMARY_DEVICE {
             self.tabs_of(&id.user).iter().for_each(|tab| _ = self.purge(tab));
         }
@@ -402,19 +517,19 @@ impl ShardModel {
 
     /// Ends the sessions with a connection id up to `up_to`. Returns how many were ended.
     pub(crate) fn sweep(&mut self, up_to: u64) -> u32 {
-        let now_ms = self.now_ms;
-        let is_ended = |device: &&mut ModelDevice| {
-            device.session.is_some_and(|session| session.connection_id <= up_to)
-        };
-        let ended =
-            self.devices.values_mut().filter(is_ended).map(|device| device.end_session(now_ms));
-        let count = u32::try_from(ended.count()).expect("few devices");
-        self.remove_ended();
-        count
+        let mut ids = Vec::from_iter(self.devices.keys().cloned());
+        ids.retain(|id| self.device(id).session.is_some_and(|it| it.connection_id <= up_to));
+        for id in &ids {
+            self.end_session(id);
+        }
+        u32::try_from(ids.len()).expect("few devices")
     }
 
     fn remove_ended(&mut self) {
-        self.devices.retain(|_, it| it.session.is_some() || !(it.is_erased || it.is_tab));
+        self.devices.retain(|_, it| {
+            let is_unresumable_tab = it.is_tab && it.tab_expiry_ms.is_none();
+            it.session.is_some() || !(it.is_erased || is_unresumable_tab)
+        });
     }
 
     fn is_revoked(&self, device: &DeviceId, token_issued_at_ms: u64) -> bool {
@@ -449,6 +564,9 @@ impl ShardModel {
         // Formats before 9 keep no cause.
         if !is_for_all && (!is_removal || self.format < 9) {
             self.operator_revocations.insert(device.clone(), (position, self.now_ms));
+        }
+        if is_addressed(&primary_of(device)) {
+            self.forbid_resuming(&primary_of(device));
         }
         let addressed = self.devices.iter().filter(|(id, _)| is_addressed(&self.login_of(id)));
         addressed.filter(|(_, device)| device.session.is_some()).count()
@@ -493,8 +611,7 @@ pub(crate) fn check_reply(model: &mut ShardModel, position: u64, command: &Comma
     let (reply, ended_tabs) = reply.split_ended_tabs();
     match (command, reply) {
         (Command::Enqueue(c), Reply::Enqueued(reply)) => {
-            let was_duplicate = reply.status == CommandStatus::Duplicate;
-            let (status, stored) = match model.enqueue(c, position, was_duplicate) {
+            let (status, stored) = match model.enqueue(c, position, reply) {
                 ExpectedEnqueue::New(status, stored) => (status, stored),
                 ExpectedEnqueue::Duplicate(stored) => (CommandStatus::Duplicate, stored),
             };
@@ -506,6 +623,9 @@ pub(crate) fn check_reply(model: &mut ShardModel, position: u64, command: &Comma
         {
             assert!(matches!(reply, Reply::Claimed(it) if it.status == CommandStatus::Fenced));
         }
+        (Command::ResumeTab(c), _) if c.has_user_token && model.is_user_token_revoked(&c.login) => {
+            assert!(matches!(reply, Reply::Claimed(it) if it.status == CommandStatus::Fenced));
+        }
         (Command::ClaimWithToken(c) | Command::ClaimWithUserToken(c), Reply::Claimed(reply)) => {
             if model.is_revoked(&c.claim.device, c.token_issued_at_ms) {
                 return assert_eq!(reply.status, CommandStatus::Fenced);
@@ -513,7 +633,10 @@ pub(crate) fn check_reply(model: &mut ShardModel, position: u64, command: &Comma
             check_claim(model, position, &c.claim, reply);
         }
         (Command::ClaimShared(c) | Command::ClaimSharedWithUserToken(c), _) => {
-            check_shared_claim(model, position, c, reply);
+            check_shared_claim(model, position, c, reply, ShardModel::claim_tab);
+        }
+        (Command::ResumeTab(c), _) => {
+            check_shared_claim(model, position, &c.login, reply, ShardModel::resume_tab);
         }
         (Command::Revoke(c) | Command::RevokeRemovedDevice(c), Reply::Revoked(reply)) => {
             let is_removal = matches!(command, Command::RevokeRemovedDevice(_));
@@ -565,9 +688,22 @@ pub(crate) fn check_reply(model: &mut ShardModel, position: u64, command: &Comma
     }
     let ended_tabs = Vec::from_iter(ended_tabs.iter().map(to_model_session));
     assert_eq!(ended_tabs, std::mem::take(&mut model.ended_tabs), "{command:?}");
+    let mut unused_primaries = std::mem::take(&mut model.unused_primaries);
+    unused_primaries.retain(|user, _| model.has_other_device(user));
+    model.unused_primaries = unused_primaries;
 }
 
-fn check_shared_claim(model: &mut ShardModel, epoch: u64, c: &ClaimWithToken, reply: &Reply) {
+fn check_shared_claim(
+    model: &mut ShardModel,
+    epoch: u64,
+    c: &ClaimWithToken,
+    reply: &Reply,
+    apply: impl FnOnce(
+        &mut ShardModel,
+        &DeviceId,
+        ModelSession,
+    ) -> Result<Option<ModelSession>, TabRefusal>,
+) {
     let Claim { device, connection_id, .. } = c.claim.clone();
     if model.is_revoked(&primary_of(&device), c.token_issued_at_ms) {
         return assert!(matches!(reply, Reply::Claimed(it) if it.status == CommandStatus::Fenced));
@@ -576,7 +712,7 @@ fn check_shared_claim(model: &mut ShardModel, epoch: u64, c: &ClaimWithToken, re
     if connection_id != 0 && own.is_some_and(|it| !model.revoked_epochs().contains(&it.epoch)) {
         return assert!(matches!(reply, Reply::Repeat(_)), "{reply:?}");
     }
-    match (model.claim_tab(&device, ModelSession { epoch, connection_id }), reply) {
+    match (apply(model, &device, ModelSession { epoch, connection_id }), reply) {
         (Err(expected), Reply::TabRefused(refusal)) => assert_eq!(*refusal, expected),
         (Ok(replaced), Reply::Claimed(reply)) => {
             assert_eq!((reply.status, reply.epoch), (CommandStatus::Ok, epoch));
@@ -616,9 +752,9 @@ fn with_clamped_prev_seq(message: ModelMessage) -> ModelMessage {
 pub(crate) fn check_users(shard: &Shard, model: &ShardModel, users: &[&'static str]) {
     for user in users {
         let located = shard.locate(user.as_bytes());
-        let numbers = model.device_numbers(&Bytes::from_static(user.as_bytes()));
-        assert_eq!(located.devices.to_vec(), numbers);
-        for number in numbers {
+        let name = Bytes::from_static(user.as_bytes());
+        assert_eq!(located.devices.to_vec(), model.device_numbers(&name));
+        for number in model.stored_numbers(&name) {
             let id = DeviceId::new(*user, number);
             let expected = model.device(&id);
             let session = located.sessions.iter().find(|session| session.device == id);

@@ -2,10 +2,12 @@
 
 use bytes::Bytes;
 use switchboard_engine::{
-    AccessCommand, Command, CommandStatus, EntryBuilder, Expiry, HandOverCommand, InitCluster,
-    META_GROUP, MetaState, Position, PublishKeys, RaiseFormat, Reply, Revoke, Rules, SetNode,
-    SetPlacement, ShardRange, SplitCommand, ValueKey, ValueOperation, WriteValue,
-    limits::REVOCATION_LIFE_MS,
+    CommandStatus, Expiry, Rules,
+    internal::{
+        AccessCommand, Command, EntryBuilder, HandOverCommand, InitCluster, META_GROUP, MetaState,
+        Position, PublishKeys, RaiseFormat, Reply, Revoke, SetNode, SetPlacement, ShardRange,
+        SplitCommand, ValueKey, ValueOperation, WriteValue, limits::REVOCATION_LIFE_MS,
+    },
 };
 
 use super::support::{

@@ -2,12 +2,15 @@
 
 use bytes::Bytes;
 use switchboard_engine::{
-    Command, Expiry, KeyRouting, Reply, Rules, Shard, ShardOptions, ValueKey, ValueOperation,
-    ValueOutcome, WriteValue,
-    limits::ORIGIN_REPLIES_BYTES_MAX,
-    steps::{
-        NOT_ABSENT, NewStoredReplies, PendingEffects, PendingRounds, StepContext, StepValues,
-        find_stored_replies,
+    Expiry, Rules,
+    internal::{
+        Command, KeyRouting, Reply, Shard, ShardOptions, ValueKey, ValueOperation, ValueOutcome,
+        WriteValue,
+        limits::ORIGIN_REPLIES_BYTES_MAX,
+        steps::{
+            NOT_ABSENT, NewStoredReplies, PendingEffects, PendingRounds, StepContext, StepValues,
+            find_stored_replies,
+        },
     },
 };
 

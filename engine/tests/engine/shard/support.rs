@@ -4,11 +4,13 @@ use std::{path::Path, sync::Arc};
 
 use bytes::Bytes;
 use switchboard_engine::{
-    Ack, Claim, ClaimReply, ClaimWithToken, Command, CommandStatus, DeviceId, Enqueue,
-    EnqueueReply, EntryBuilder, EntryPayload, GroupId, Init, LogId, MessageKind, Page, Release,
-    Reply, Rules, Shard, ShardOpenError, ShardOptions,
-    fs::{Files, sim::SimFiles},
-    log::{Log, LogOptions, Record, WriterMode},
+    CommandStatus, DeviceId, GroupId, LogId, LogOptions, MessageKind, Rules, ShardOpenError,
+    internal::{
+        Ack, Claim, ClaimReply, ClaimWithToken, Command, Enqueue, EnqueueReply, EntryBuilder,
+        EntryPayload, Init, Page, Release, Reply, ResumeTab, Shard, ShardOptions,
+        fs::{Files, sim::SimFiles},
+        log::{Log, Record, WriterMode},
+    },
 };
 
 pub(crate) const GROUP: GroupId = 1;
@@ -182,11 +184,20 @@ pub(crate) fn claim_tab(tab: &DeviceId, connection_id: u64, token_issued_at_ms: 
     Command::ClaimShared(ClaimWithToken { claim, token_issued_at_ms })
 }
 
+pub(crate) fn resume_tab(tab: &DeviceId, connection_id: u64, token_issued_at_ms: u64) -> Command {
+    let claim = claim(tab, connection_id).claim().unwrap().clone();
+    let login = ClaimWithToken { claim, token_issued_at_ms };
+    Command::ResumeTab(ResumeTab { login, has_user_token: false })
+}
+
 /// Turns a claim with a token into one whose token names no device.
 pub(crate) fn with_user_token(claim: Command) -> Command {
     match claim {
         Command::ClaimWithToken(login) => Command::ClaimWithUserToken(login),
         Command::ClaimShared(login) => Command::ClaimSharedWithUserToken(login),
+        Command::ResumeTab(resume) => {
+            Command::ResumeTab(ResumeTab { has_user_token: true, ..resume })
+        }
         other => panic!("{other:?} has no token"),
     }
 }

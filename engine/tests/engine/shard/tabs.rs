@@ -1,7 +1,8 @@
 //! What the model of a shard does not know about tabs: keys, push tokens, marks and newer formats.
 
 use switchboard_engine::{
-    Claim, ClaimWithToken, Command, CommandStatus, PublishKeys, Reply, TabRefusal,
+    CommandStatus,
+    internal::{Claim, ClaimWithToken, Command, PublishKeys, Reply, TabRefusal},
 };
 
 use super::{

@@ -4,11 +4,14 @@ use std::{collections::BTreeMap, io::Write};
 
 use bytes::Bytes;
 use switchboard_engine::{
-    Command, Erase, Expiry, RaiseFormat, Reply, Rules, ShardOptions, ValueCondition, ValueKey,
-    ValueOperation::{self, Delete, DeleteAll, Increment, Put, Touch},
-    ValueOutcome, ValueReply, WriteValue,
-    fs::sim::Random,
-    limits::VALUE_REPLY_LIFE_MS,
+    Expiry, Rules,
+    internal::{
+        Command, Erase, RaiseFormat, Reply, ShardOptions, ValueCondition, ValueKey,
+        ValueOperation::{self, Delete, DeleteAll, Increment, Put, Touch},
+        ValueOutcome, ValueReply, WriteValue,
+        fs::sim::Random,
+        limits::VALUE_REPLY_LIFE_MS,
+    },
 };
 
 use super::support::{LogDriver, TestReplica, id};

@@ -7,8 +7,11 @@ use std::{
 
 use switchboard_engine::{
     CommandStatus, DeviceId, Durability, ManualClock, Options, Store, StoreError, ValueError,
-    fs::{Files, OpenMode, sim::SimFiles},
-    log::WriterMode,
+    internal::{
+        StoreCommands as _,
+        fs::{Files, OpenMode, sim::SimFiles},
+        log::WriterMode,
+    },
 };
 
 use super::{

@@ -8,8 +8,10 @@ use std::{
 use futures::{FutureExt as _, executor::block_on, future::join_all};
 use switchboard_engine::{
     AsyncStore, Batch, Durability, Expiry, Options, Store, ValueChange, ValueError,
-    limits::{BATCH_WRITES_MAX, USER_VALUES_MAX, VALUE_BYTES_MAX, VALUE_KEY_BYTES_MAX},
-    parse_integer,
+    internal::{
+        limits::{BATCH_WRITES_MAX, USER_VALUES_MAX, VALUE_BYTES_MAX, VALUE_KEY_BYTES_MAX},
+        parse_integer,
+    },
 };
 
 use super::values::{SECOND, start};

@@ -4,7 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use switchboard_engine::{
     Clock, DeviceId, Expiry, ManualClock, Options, Store, SystemClock,
-    fs::sim::{Random, SimFiles},
+    internal::{
+        StoreCommands as _,
+        fs::sim::{Random, SimFiles},
+    },
 };
 
 use super::{START_MS, message, options};

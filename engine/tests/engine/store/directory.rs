@@ -8,13 +8,14 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use futures::executor::block_on;
 use switchboard_engine::{
-    Clock as _, DeviceId, DirectoryError, ManualClock, Store, SystemClock,
-    directory::{ConnectionEnd, SYSTEM_USER, SenderRule, blocking::Connection},
-    fs::sim::SimFiles,
+    Clock as _, DeviceId, Directory, DirectoryError, ManualClock, Store, SystemClock,
+    directory::{ConnectionEnd, Message, SYSTEM_USER, SenderRule, blocking::Connection},
+    internal::{StoreCommands as _, fs::sim::SimFiles},
 };
 
-use super::{START_MS, calls::open_mapped, message, open, options};
+use super::{START_MS, calls::open_mapped, message, open, options, wait_until};
 
 fn start() -> (SimFiles, Arc<ManualClock>, Store) {
     let files = SimFiles::new(1);
@@ -80,8 +81,9 @@ fn after_a_power_cut_nobody_is_online_and_unconfirmed_messages_come_again() {
     let store = open(&files, &clock);
     assert_eq!(store.directory().locate("bob").unwrap(), []);
     assert!(store.directory().send(("alice", 1), 1, "bob", "").unwrap().is_repeat);
+    assert_eq!(store.stats().sessions, 1, "only the session without a connection is left");
     let gateway = store.directory().gateway("edge").unwrap();
-    assert_eq!(store.stats().sessions, 1, "only the session of `claim` is left");
+    assert_eq!(store.directory().locate("carol").unwrap(), []);
     let bob = gateway.connect(("bob", 1), login_time()).unwrap();
     assert_eq!(bob.next().unwrap().unwrap().id(), 2);
 }
@@ -108,14 +110,25 @@ fn connections_and_watches_notice_the_calls_on_sessions_and_mailboxes() {
 }
 
 #[test]
-fn a_read_only_store_locates_and_refuses_changes() {
+fn a_read_only_store_locates_and_peeks_and_refuses_changes() {
     let (files, clock, store) = start();
+    let ttl = Duration::from_secs(5);
+    store.directory().send_with_ttl(("ann", 1), 7, "bob", "brief", ttl).unwrap();
+    store.checkpoint().unwrap();
+    store.directory().send(("ann", 1), 8, "bob", "lasting").unwrap();
     drop(store);
     let store = Store::open_read_only(Path::new("/store"), options(&files, &clock)).unwrap();
     let directory = store.directory();
     assert_eq!(directory.locate("bob").unwrap(), []);
     assert!(matches!(directory.gateway("edge"), Err(DirectoryError::ReadOnly)));
     assert!(matches!(directory.send(("ann", 1), 1, "bob", ""), Err(DirectoryError::ReadOnly)));
+    assert!(matches!(directory.purge(("bob", 1)), Err(DirectoryError::ReadOnly)));
+
+    let list_ids = |messages: Vec<Message>| Vec::from_iter(messages.iter().map(Message::id));
+    assert_eq!(list_ids(directory.peek(("bob", 1), 0).unwrap()), [7, 8]);
+    clock.advance(ttl);
+    let directory = Directory::from(store);
+    assert_eq!(list_ids(block_on(directory.peek(("bob", 1), 0)).unwrap()), [8]);
 }
 
 #[test]
@@ -167,10 +180,36 @@ fn a_sender_whose_share_is_used_up_learns_of_the_rule_that_raises_it() {
         let refusal = ids.find_map(|id| directory.send((sender, 1), id, "bob", "").err()).unwrap();
         assert!(matches!(refusal, DirectoryError::MailboxFull { .. }));
         assert!(refusal.to_string().contains("share with the sender rule"), "{refusal}");
-        store.purge(&DeviceId::new("bob", 1), "test").unwrap().messages
+        directory.purge(("bob", 1)).unwrap()
     };
     assert_eq!(fill("alice"), 2_813);
     directory.set_sender_rule("bob", "alice", SenderRule::Allowed).unwrap();
     assert_eq!(fill("alice"), 7_189);
     assert_eq!(fill(SYSTEM_USER), 10_000);
+}
+
+#[test]
+fn a_tab_is_resumed_after_a_power_cut_and_an_idle_store_then_removes_it() {
+    let (files, clock, store) = start();
+    store.directory().send(("alice", 1), 1, "bob", "waits").unwrap();
+    let before = store.stats().messages;
+    let gateway = store.directory().gateway("edge").unwrap();
+    let tab = gateway.connect_shared("bob", login_time()).unwrap();
+    let _without_messages = gateway.connect_shared("carol", login_time()).unwrap();
+    drop(store);
+    files.power_cut();
+
+    let store = open(&files, &clock);
+    let gateway = store.directory().gateway("edge").unwrap();
+    let resumed = gateway.resume_shared("bob", tab.device().device, login_time()).unwrap();
+    assert!(resumed.is_resumed());
+    assert_eq!(resumed.next().unwrap().unwrap().body(), "waits");
+    resumed.close().unwrap();
+    assert_eq!((store.stats().users, store.stats().messages), (2, before + 1));
+
+    clock.advance(Duration::from_secs(100));
+    wait_until(|| {
+        store.step_upkeep();
+        (store.stats().users, store.stats().messages) == (1, before)
+    });
 }

@@ -107,7 +107,7 @@ fn a_message_that_an_async_read_has_found_expired_stays_expired() {
 #[test]
 #[cfg(target_os = "linux")]
 fn a_login_storm_needs_no_threads_and_reads_from_the_disk_need_few() {
-    use switchboard_engine::read_pool::READ_THREADS_MAX;
+    use switchboard_engine::internal::read_pool::READ_THREADS_MAX;
 
     let count_threads = || std::fs::read_dir("/proc/self/task").unwrap().count();
     super::run_alone("a_login_storm_needs_no_threads_and_reads_from_the_disk_need_few", || {

@@ -3,10 +3,13 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use switchboard_engine::{
-    DeviceId, Durability, Enqueue, ManualClock, Options, Store, StoreError, ValueError,
-    fs::{Files as _, sim::SimFiles},
-    limits::{COMPACTION_AFTER_OPEN, COMPACTION_DELAY_ROUNDS, COMPACTION_INTERVAL},
-    log::WriterMode,
+    DeviceId, Durability, ManualClock, Options, Store, StoreError, ValueError,
+    internal::{
+        Enqueue, StoreCommands as _,
+        fs::{Files as _, sim::SimFiles},
+        limits::{COMPACTION_AFTER_OPEN, COMPACTION_DELAY_ROUNDS, COMPACTION_INTERVAL},
+        log::WriterMode,
+    },
 };
 
 use super::{START_MS, fetch_bodies, is_disk_full, message, noise, options};

@@ -11,7 +11,7 @@ use std::{
 use futures::executor::block_on;
 use switchboard_engine::{
     AsyncStore, Clock as _, DeviceId, DirectoryError, Durability, Options, Store, StoreError,
-    SystemClock, ValueError, directory::ConnectionEnd, log::WriteMethod,
+    SystemClock, ValueError, WriteMethod, directory::ConnectionEnd, internal::StoreCommands as _,
 };
 
 use super::{message, run_alone, values::SECOND};

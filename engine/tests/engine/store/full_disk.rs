@@ -9,10 +9,13 @@ use std::{
 
 use futures::executor::block_on;
 use switchboard_engine::{
-    AsyncStore, Batch, DeviceId, DirectoryError, Durability, Enqueue, ManualClock, Options, Store,
+    AsyncStore, Batch, DeviceId, DirectoryError, Durability, ManualClock, Options, Store,
     ValueError,
-    fs::{FileHandle, FileLock, Files, OpenMode, RealFiles, sim::SimFiles},
-    log::WriterMode,
+    internal::{
+        Enqueue, StoreCommands as _,
+        fs::{FileHandle, FileLock, Files, OpenMode, RealFiles, sim::SimFiles},
+        log::WriterMode,
+    },
 };
 
 use super::{

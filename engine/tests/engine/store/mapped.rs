@@ -3,7 +3,8 @@
 use std::{path::Path, sync::Arc, time::Duration};
 
 use switchboard_engine::{
-    DeviceId, Durability, ManualClock, Options, Store, limits::VALUE_BYTES_MAX, log::WriterMode,
+    DeviceId, Durability, ManualClock, Options, Store,
+    internal::{StoreCommands as _, limits::VALUE_BYTES_MAX, log::WriterMode},
 };
 
 fn open(dir: &Path, writer: WriterMode, durability: Durability) -> Store {

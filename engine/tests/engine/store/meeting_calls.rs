@@ -10,8 +10,8 @@ use std::{
 
 use futures::{FutureExt as _, executor::block_on};
 use switchboard_engine::{
-    AsyncStore, Batch, Expiry, ManualClock, Options, Store, UpdateExpiry, fs::sim::SimFiles,
-    parse_integer,
+    AsyncStore, Batch, Expiry, ManualClock, Options, Store, UpdateExpiry,
+    internal::{fs::sim::SimFiles, parse_integer},
 };
 
 use super::{

@@ -4,8 +4,10 @@ use std::{collections::BTreeMap, ops::Bound, sync::Arc, time::Duration};
 
 use switchboard_engine::{
     Batch, Clock as _, Durability, Expiry, ManualClock, Options, Store, ValueError,
-    fs::sim::{Random, SimFiles},
-    log::WriterMode,
+    internal::{
+        fs::sim::{Random, SimFiles},
+        log::WriterMode,
+    },
 };
 
 use super::{START_MS, options};

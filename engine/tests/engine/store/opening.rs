@@ -8,9 +8,9 @@ use std::{
 };
 
 use switchboard_engine::{
-    DeviceId, Durability, ManualClock, Options, Store, StoreError, StoreOpenError, ValueError,
-    fs::sim::SimFiles,
-    log::{LogOpenError, WriterMode},
+    DeviceId, Durability, LogOpenError, ManualClock, Options, Store, StoreError, StoreOpenError,
+    ValueError,
+    internal::{StoreCommands as _, fs::sim::SimFiles, log::WriterMode},
 };
 
 use super::{START_MS, fetch_bodies, message, open, values::SECOND};

@@ -3,7 +3,8 @@
 use std::{ops::Range, path::Path, process::Command, sync::Arc, thread};
 
 use switchboard_engine::{
-    Ack, DeviceId, Durability, MachineMemory, ManualClock, Options, Store, log::WriterMode,
+    DeviceId, Durability, ManualClock, Options, Store,
+    internal::{Ack, MachineMemory, StoreCommands as _, log::WriterMode},
 };
 
 use super::{START_MS, message, run_alone};

@@ -3,7 +3,7 @@
 use std::{io::Cursor, sync::Arc};
 
 use switchboard_engine::{
-    DirectoryKind, ManualClock, Options, Store, StoreRestoreError, fs::sim::SimFiles,
+    DirectoryKind, ManualClock, Options, Store, StoreRestoreError, internal::fs::sim::SimFiles,
 };
 
 use super::{START_MS, disk_use::stepped_options, values::start};

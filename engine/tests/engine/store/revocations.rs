@@ -7,7 +7,7 @@ use std::{
 
 use switchboard_engine::{
     DirectoryError, Durability, ManualClock, Options, Store,
-    limits::{REVOCATION_LIFE_MS, REVOCATIONS_MAX},
+    internal::limits::{REVOCATION_LIFE_MS, REVOCATIONS_MAX},
 };
 
 use super::{START_MS, wait_until};

@@ -15,7 +15,10 @@ use std::{
 use futures::executor::block_on;
 use switchboard_engine::{
     AsyncStore, DeviceId, ManualClock, Options, Store,
-    fs::{FileHandle, FileLock, Files, OpenMode, sim::SimFiles},
+    internal::{
+        StoreCommands as _,
+        fs::{FileHandle, FileLock, Files, OpenMode, sim::SimFiles},
+    },
 };
 
 use super::{

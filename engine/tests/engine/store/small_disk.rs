@@ -9,8 +9,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use switchboard_engine::{
     Clock, Expiry, ManualClock, Options, Store, StoreError, ValueError,
-    fs::sim::{Random, SimFiles},
-    limits::COMPACTION_INTERVAL,
+    internal::{
+        fs::sim::{Random, SimFiles},
+        limits::COMPACTION_INTERVAL,
+    },
 };
 
 use super::{
@@ -208,7 +210,7 @@ fn a_write_is_refused_if_descriptors_run_out_right_after_a_full_disk() {
 #[test]
 #[should_panic = "a deleted value is in a file"]
 fn planted_bugs_dead_bodies_that_stay_are_found() {
-    let _guard = switchboard_engine::planted::DEAD_BODIES_STAY.plant();
+    let _guard = switchboard_engine::internal::planted::DEAD_BODIES_STAY.plant();
     run_seeds();
 }
 
@@ -216,7 +218,7 @@ fn planted_bugs_dead_bodies_that_stay_are_found() {
 #[test]
 #[should_panic = "log is closed"]
 fn planted_bugs_a_fatal_lack_of_descriptors_is_found() {
-    let _guard = switchboard_engine::planted::NO_DESCRIPTOR_IS_FATAL.plant();
+    let _guard = switchboard_engine::internal::planted::NO_DESCRIPTOR_IS_FATAL.plant();
     run_seeds();
 }
 
@@ -224,6 +226,6 @@ fn planted_bugs_a_fatal_lack_of_descriptors_is_found() {
 #[test]
 #[should_panic = "the store differs from the map"]
 fn planted_bugs_an_uncorrected_date_is_found() {
-    let _guard = switchboard_engine::planted::UNCORRECTED_DATE.plant();
+    let _guard = switchboard_engine::internal::planted::UNCORRECTED_DATE.plant();
     run_seeds();
 }

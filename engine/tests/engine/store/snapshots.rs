@@ -10,9 +10,9 @@ use std::{
 
 use futures::{FutureExt as _, executor::block_on};
 use switchboard_engine::{
-    AsyncStore, Batch, DeviceId, Durability, ExportError, FetchError, Options, Store, StoreError,
-    StoreOpenError, ValueError,
-    log::{LogOpenError, WriterMode},
+    AsyncStore, Batch, DeviceId, Durability, ExportError, FetchError, LogOpenError, Options, Store,
+    StoreError, StoreOpenError, ValueError,
+    internal::{StoreCommands as _, log::WriterMode},
 };
 
 use super::{

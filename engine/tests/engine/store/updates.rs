@@ -6,7 +6,7 @@ use std::{
 };
 
 use futures::{FutureExt as _, executor::block_on};
-use switchboard_engine::{AsyncStore, Batch, UpdateAction, parse_integer};
+use switchboard_engine::{AsyncStore, Batch, UpdateAction, internal::parse_integer};
 
 use super::values::{SECOND, start};
 

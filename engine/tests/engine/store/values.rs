@@ -3,8 +3,8 @@
 use std::{io::Cursor, sync::Arc, time::Duration};
 
 use switchboard_engine::{
-    DeviceId, MachineMemory, ManualClock, Options, Store, StoreRestoreError, ValueChange,
-    ValueError, fs::sim::SimFiles, limits::VALUE_BYTES_MAX,
+    DeviceId, ManualClock, Options, Store, StoreRestoreError, ValueChange, ValueError,
+    internal::{MachineMemory, StoreCommands as _, fs::sim::SimFiles, limits::VALUE_BYTES_MAX},
 };
 
 use super::{START_MS, fetch_bodies, message, open, options};
@@ -104,7 +104,7 @@ fn a_crash_at_any_operation_keeps_the_answered_values() {
     for crash_after in 1.. {
         let files = SimFiles::new(crash_after);
         let mut options = Options { checkpoint_bytes: 15_000, ..options(&files, &clock) };
-        options.log.writer = switchboard_engine::log::WriterMode::Stepped;
+        options.log.writer = switchboard_engine::internal::log::WriterMode::Stepped;
         let store = Store::open("/store", options.clone()).unwrap();
         files.crash_at(files.operations() + crash_after);
         let answered = (0..8).take_while(|n| store.put([*n], value(*n), None).is_ok()).count();

@@ -6,9 +6,11 @@ use futures::{FutureExt as _, StreamExt as _};
 use switchboard_engine::{
     AsyncValues, Batch, ManualClock, Options, Store, ValueChange, ValueError, ValueInfo,
     ValueWatch,
-    fs::sim::SimFiles,
-    limits::{WATCH_BYTES_MAX, WATCH_LAG_BYTES},
-    log::WriterMode,
+    internal::{
+        fs::sim::SimFiles,
+        limits::{WATCH_BYTES_MAX, WATCH_LAG_BYTES},
+        log::WriterMode,
+    },
 };
 
 use super::{START_MS, options, values::SECOND};

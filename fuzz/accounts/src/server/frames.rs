@@ -19,9 +19,12 @@ use switchboard_core::{
     protocol::{KeyStatus, Login},
 };
 use switchboard_engine::{
-    AccessCommand, AccessPolicy, Ack, BudgetCharge, Claim, ClaimKey, Command, CommandStatus,
-    DeviceId, Enqueue, EnqueueFromUser, EnqueueReply, MessageKind, PublishKeys, Release, Reply,
-    SetDeviceList, SetListedDevices, StoredMessage,
+    CommandStatus, DeviceId, MessageKind,
+    internal::{
+        AccessCommand, AccessPolicy, Ack, BudgetCharge, Claim, ClaimKey, Command, Enqueue,
+        EnqueueFromUser, EnqueueReply, PublishKeys, Release, Reply, SetDeviceList,
+        SetListedDevices, StoredMessage,
+    },
 };
 
 use super::{PlantedBug, Server, WakeUp};

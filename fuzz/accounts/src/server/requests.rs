@@ -14,7 +14,7 @@ use switchboard_api::{
     limits::{ACCESS_PAGE_ENTRIES_MAX, ACCESS_USERS_MAX},
     v1::{AccessEntry, GetAccessResponse, change_access_request::Item, change_access_response},
 };
-use switchboard_engine::{AccessChange, AccessCommand, AccessMark, Command};
+use switchboard_engine::internal::{AccessChange, AccessCommand, AccessMark, Command};
 
 use super::{Connection, Server};
 

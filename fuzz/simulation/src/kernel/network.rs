@@ -10,7 +10,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::net::{SocketAddr, SocketAddrV4};
 
-use switchboard_engine::fs::sim::Random;
+use switchboard_engine::internal::fs::sim::Random;
 
 use self::socket::{Packet, Socket, SocketState};
 use super::{Errno, MICROSECOND, MILLISECOND, NEVER, Nanos, SECOND};

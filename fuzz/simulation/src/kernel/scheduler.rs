@@ -1,6 +1,6 @@
 //! Knows what each thread waits for, and chooses the one that runs next.
 
-use switchboard_engine::fs::sim::Random;
+use switchboard_engine::internal::fs::sim::Random;
 
 use super::descriptors::ObjectId;
 use super::{NEVER, Nanos};

@@ -1,4 +1,4 @@
-use switchboard_engine::{MoveStep, fs::sim::Random};
+use switchboard_engine::internal::{MoveStep, fs::sim::Random};
 
 use super::*;
 use crate::{

@@ -1,6 +1,6 @@
 use std::collections::BTreeSet;
 
-use switchboard_engine::{MoveStep, fs::sim::Random};
+use switchboard_engine::internal::{MoveStep, fs::sim::Random};
 use switchboard_raft::NodeMemoryLimit;
 
 use super::*;
@@ -144,21 +144,6 @@ fn equal_nodes_with_similar_shards_get_the_plan_that_counts_replicas() {
         let counting = PlacementView { ignores_sizes: true, ..view.clone() };
         assert_eq!(plan_rebalance(view, false).rounds, plan_rebalance(counting, false).rounds);
     }
-}
-
-#[test]
-fn a_plan_that_must_count_replicas_warns_of_the_room_that_it_loses() {
-    let mut view = sized_cluster(&[1280, 1280, 1280, 63], "", &[0; 8]);
-    view.node(2).is_of_old_release = true;
-    let plan = rebalance(&mut view);
-    assert!(plan.rounds.is_empty(), "a newer leader uses what the old node reports");
-    assert!(plan.remarks.last().unwrap().contains("first upgrade node 2"));
-
-    view.ignores_sizes = true;
-    let plan = rebalance(&mut view);
-    assert_eq!(count_replicas(&view), [6; 4]);
-    assert_eq!(plan.remarks[0], "warning: the room for values falls from 1280 to 84 MiB");
-    assert_eq!(plan.remarks[1], "node 4 limits the room: it has memory for 63 MiB of values");
 }
 
 #[test]

@@ -9,7 +9,7 @@ use std::{
     },
 };
 
-use switchboard_engine::{
+use switchboard_engine::internal::{
     budget::BackgroundBudget,
     fs::{FileHandle, Files, OpenMode, write_paced},
 };

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
-use switchboard_engine::budget::exclude_wait;
+use switchboard_engine::internal::budget::exclude_wait;
 
 use super::file::FileProgress;
 use crate::limits::{SNAPSHOT_AHEAD_BYTES, SNAPSHOT_BUFFER_BYTES, SNAPSHOT_CANCEL_INTERVAL};

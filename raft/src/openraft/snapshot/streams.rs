@@ -7,8 +7,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::sync::{Arc, Weak};
 
-use switchboard_engine::budget::{Urgency, exclude_wait};
-use switchboard_engine::{ExportHeader, Shard};
+use switchboard_engine::internal::budget::{Urgency, exclude_wait};
+use switchboard_engine::internal::{ExportHeader, Shard};
 use tokio_util::task::TaskTracker;
 
 use super::file::FileProgress;

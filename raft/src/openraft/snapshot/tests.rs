@@ -1,9 +1,12 @@
-use switchboard_engine::fs::RealFiles;
-use switchboard_engine::log::{Log, LogOptions};
+use switchboard_engine::internal::fs::RealFiles;
 use switchboard_engine::{
-    Command, EntryBuilder, EntryPayload, Expiry, Init, LogId, Rules, ShardOptions, ValueKey,
-    ValueOperation, WriteValue,
+    Expiry, LogId, Rules,
+    internal::{
+        Command, EntryBuilder, EntryPayload, Init, ShardOptions, ValueKey, ValueOperation,
+        WriteValue,
+    },
 };
+use switchboard_engine::{LogOptions, internal::log::Log};
 use tempfile::TempDir;
 
 use super::*;

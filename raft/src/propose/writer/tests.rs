@@ -7,9 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use parking_lot::Mutex;
-use switchboard_engine::command::{Ack, Enqueue};
+use switchboard_engine::internal::{Ack, Enqueue};
 use switchboard_engine::{
-    AckReply, Command, CommandStatus, DeviceId, EntryReader, ManualClock, MessageKind, Reply,
+    CommandStatus, DeviceId, ManualClock, MessageKind,
+    internal::{AckReply, Command, EntryReader, Reply},
 };
 use tokio::sync::Semaphore;
 use tokio::time::Instant;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use switchboard_engine::{CorrectDate, Expiry, ManualClock, ValueKey, ValueOperation, WriteValue};
+use switchboard_engine::{ManualClock, internal::CorrectDate};
 
 use super::*;
 use crate::limits::{CLOCK_DISPUTE_WAIT_MAX, CLOCK_READING_AGE_MAX};
@@ -111,7 +111,7 @@ fn log_time_after_step_back() -> LogTime {
     let (clock, log_time) = log_time_of_one_node(2 * HOUR_MS);
     log_time.observe(log_time.stamp());
     clock.set_unix_ms(HOUR_MS);
-    assert_eq!((log_time.find_due_command(true, true), log_time.is_alarm_active()), (None, true));
+    assert_eq!((log_time.find_due_command(true), log_time.is_alarm_active()), (None, true));
     clock.advance(CLOCK_STEADY_MIN);
     log_time
 }
@@ -121,41 +121,24 @@ fn log_time_keeps_its_pace_and_the_date_follows_a_clock_that_stays_behind() {
     let log_time = log_time_after_step_back();
     assert_eq!(log_time.stamp(), 2 * HOUR_MS + 20_000);
     let correction = Command::CorrectDate(CorrectDate { offset_ms: HOUR_MS as i64 });
-    assert_eq!(log_time.find_due_command(true, true), Some(correction));
-    assert_eq!(log_time.find_due_command(false, true), None);
+    assert_eq!(log_time.find_due_command(true), Some(correction));
+    assert_eq!(log_time.find_due_command(false), None);
 }
 
 #[test]
 fn a_step_is_open_until_the_group_has_followed_it() {
-    for can_correct in [false, true] {
-        let (clock, log_time) = log_time_of_one_node(HOUR_MS);
-        log_time.observe(log_time.stamp());
-        assert!(!log_time.has_open_step());
-        clock.set_unix_ms(1_000 * HOUR_MS);
-        assert!(log_time.has_open_step());
-        clock.advance(CLOCK_STEADY_MIN);
-        assert!(log_time.has_open_step());
-        // A correction counts once it is applied. An older format needs no entry.
-        assert_eq!(log_time.find_due_command(true, can_correct).is_some(), can_correct);
-        assert_eq!(log_time.has_open_step(), can_correct);
-        clock.set_unix_ms(HOUR_MS + 20_000);
-        assert!(!log_time.has_open_step());
-    }
-}
-
-#[test]
-fn absolute_expiries_are_converted_only_until_the_date_can_be_corrected() {
-    let put = |at_ms| {
-        let key = ValueKey::new(b"", b"", b"k").unwrap();
-        [Command::WriteValue(WriteValue::new(key, ValueOperation::Touch, Expiry::AtMs(at_ms)))]
-    };
-    let log_time = log_time_after_step_back();
-    for (can_correct, expected_ms) in [(false, 4 * HOUR_MS), (true, 3 * HOUR_MS)] {
-        assert_eq!(log_time.find_due_command(true, can_correct).is_some(), can_correct);
-        let mut commands = put(3 * HOUR_MS);
-        log_time.convert_expiries(&mut commands);
-        assert_eq!(commands, put(expected_ms));
-    }
+    let (clock, log_time) = log_time_of_one_node(HOUR_MS);
+    log_time.observe(log_time.stamp());
+    assert!(!log_time.has_open_step());
+    clock.set_unix_ms(1_000 * HOUR_MS);
+    assert!(log_time.has_open_step());
+    clock.advance(CLOCK_STEADY_MIN);
+    assert!(log_time.has_open_step());
+    // A correction counts once it is applied.
+    assert!(log_time.find_due_command(true).is_some());
+    assert!(log_time.has_open_step());
+    clock.set_unix_ms(HOUR_MS + 20_000);
+    assert!(!log_time.has_open_step());
 }
 
 #[test]
@@ -165,7 +148,7 @@ fn a_former_leader_keeps_no_leap_whose_entry_was_lost() {
     clock.set_unix_ms(3 * HOUR_MS);
     log_time.stamp();
     clock.advance(CLOCK_STEADY_MIN);
-    assert_eq!(log_time.find_due_command(true, true), Some(Command::Tick));
+    assert_eq!(log_time.find_due_command(true), Some(Command::Tick));
     assert_eq!(log_time.stamp(), 3 * HOUR_MS + 20_000);
     clock.set_unix_ms(HOUR_MS + 20_000);
     assert_eq!(log_time.stamp(), HOUR_MS + 20_000);
@@ -208,7 +191,7 @@ impl FiveClocks {
                 self.clocks.observe(*peer, ClockReading { unix_ms, read_at });
             }
             self.clocks.check_own_clock();
-            self.log_time.find_due_command(true, true);
+            self.log_time.find_due_command(true);
         }
     }
 }

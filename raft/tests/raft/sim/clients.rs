@@ -6,7 +6,7 @@
 //! client uses the same message id again.
 
 use switchboard_engine::GroupId;
-use switchboard_engine::fs::sim::Random;
+use switchboard_engine::internal::fs::sim::Random;
 use switchboard_histories::{ClientAction, ClientOutcome, History};
 use switchboard_raft::NodeId;
 

@@ -2,7 +2,7 @@
 //! does, except in [`FaultSchedule::split_at_promotion`].
 
 use switchboard_engine::GroupId;
-use switchboard_engine::fs::sim::Random;
+use switchboard_engine::internal::fs::sim::Random;
 
 /// A fault, or an operation that interferes with others. Nodes are counted from 0.
 ///

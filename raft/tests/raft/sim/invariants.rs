@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use switchboard_engine::{EntryPayload, GroupId, LogId};
+use switchboard_engine::{GroupId, LogId, internal::EntryPayload};
 use switchboard_histories::{History, Linearizability};
 use switchboard_raft::{GroupStatus, Node, NodeId, ReplicaRole};
 use xxhash_rust::xxh3::xxh3_64_with_seed;

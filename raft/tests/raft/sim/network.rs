@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use switchboard_engine::GroupId;
-use switchboard_engine::fs::sim::Random;
+use switchboard_engine::internal::fs::sim::Random;
 use switchboard_raft::{
     HandOverProgress, Node, NodeId, PeerRequest, PeerResponse, RaftVote, SnapshotFile, Transport,
     TransportError,

@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use switchboard_engine::GroupId;
-use switchboard_engine::fs::Files;
-use switchboard_engine::fs::sim::{Random, SimFiles};
-use switchboard_engine::log::{Log, LogStep, WriterMode};
+use switchboard_engine::internal::fs::Files;
+use switchboard_engine::internal::fs::sim::{Random, SimFiles};
+use switchboard_engine::internal::log::{Log, LogStep, WriterMode};
 use switchboard_raft::limits::{ELECTION_TIMEOUT, SEGMENT_BYTES_MIN};
 use switchboard_raft::operator;
 use switchboard_raft::planted_bugs::PlantedBug;

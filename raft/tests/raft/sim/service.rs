@@ -3,8 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use switchboard_engine::command::{Ack, Claim, Enqueue, Release};
-use switchboard_engine::{Command, CommandStatus, DeviceId, GroupId, MessageKind, Reply};
+use switchboard_engine::internal::{Ack, Claim, Enqueue, Release};
+use switchboard_engine::{
+    CommandStatus, DeviceId, GroupId, MessageKind,
+    internal::{Command, Reply},
+};
 use switchboard_histories::{ClientAction, ClientOutcome};
 use switchboard_raft::{Consistency, Group, Node, ProposeError, shard_of};
 

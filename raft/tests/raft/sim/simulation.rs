@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use switchboard_engine::fs::sim::Random;
+use switchboard_engine::internal::fs::sim::Random;
 use switchboard_engine::{Clock, GroupId};
 use switchboard_histories::History;
 use switchboard_raft::{Group, NodeId, ReplicaRole};

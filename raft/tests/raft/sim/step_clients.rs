@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
-use switchboard_engine::fs::sim::Random;
-use switchboard_engine::steps::{StepHalt, StepValues};
+use switchboard_engine::internal::fs::sim::Random;
+use switchboard_engine::internal::steps::{StepHalt, StepValues};
 use switchboard_engine::{
-    Command, Expiry, Reply, ValueKey, ValueOperation, WriteValue, parse_integer,
+    Expiry,
+    internal::{Command, Reply, ValueKey, ValueOperation, WriteValue, parse_integer},
 };
 use switchboard_raft::Group;
 use switchboard_raft::executor::{StepBatch, StepRefusal, StepRequest, StepTickets, StepTime};

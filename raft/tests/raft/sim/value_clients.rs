@@ -4,9 +4,10 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use switchboard_engine::fs::sim::Random;
+use switchboard_engine::internal::fs::sim::Random;
 use switchboard_engine::{
-    Command, Expiry, Reply, ValueKey, ValueOperation, ValueOutcome, WriteValue,
+    Expiry,
+    internal::{Command, Reply, ValueKey, ValueOperation, ValueOutcome, WriteValue},
 };
 use switchboard_histories::values::{
     KEYS, StartedCall, StoredNumber, ValueAnswer, ValueCall, ValueEdit, ValueHistory,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::support::{ack, enqueue, fetch_bodies, fetch_seqs, options, sim_disk, state_hash};
-use switchboard_engine::fs::sim::SimFiles;
+use switchboard_engine::internal::fs::sim::SimFiles;
 use switchboard_raft::{Group, GroupStatus, Node, NodeOptions};
 
 const DEADLINE: Duration = Duration::from_secs(60);

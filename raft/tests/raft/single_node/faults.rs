@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use super::support::{claim, enqueue, fetch_bodies, open_node, options, sim_disk};
-use switchboard_engine::Command;
-use switchboard_engine::fs::sim::SimFiles;
+use switchboard_engine::internal::Command;
+use switchboard_engine::internal::fs::sim::SimFiles;
 use switchboard_raft::{Group, Node, NodeFailure, OverloadReason, Overloaded, ProposeError};
 use tokio::time::{Instant, sleep};
 

@@ -2,11 +2,17 @@
 
 use std::path::Path;
 
-use switchboard_engine::fs::sim::SimFiles;
-use switchboard_engine::log::{Log, LogOptions, Record, WriterMode};
+use switchboard_engine::internal::fs::sim::SimFiles;
 use switchboard_engine::{
-    Command, DirectoryKind, EntryBuilder, EntryPayload, Expiry, FieldAction, Fields, LogId,
-    Options, Shard, Store, ValueKey, ValueKind, ValueOperation, WriteValue,
+    DirectoryKind, Expiry, Fields, LogId, Options, Store, ValueKind,
+    internal::{
+        Command, EntryBuilder, EntryPayload, FieldAction, Shard, ValueKey, ValueOperation,
+        WriteValue,
+    },
+};
+use switchboard_engine::{
+    LogOptions,
+    internal::log::{Log, Record, WriterMode},
 };
 use switchboard_raft::{Node, NodeOpenError, RestoreError, import_store};
 

@@ -4,7 +4,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::support::{ack, claim, enqueue, open_node, options, sim_disk, state_hash};
-use switchboard_engine::{Command, CommandStatus, Reply};
+use switchboard_engine::{
+    CommandStatus,
+    internal::{Command, Reply},
+};
 use switchboard_raft::{
     BarrierError, BootstrapError, Consistency, Node, NodeOpenError, ProposeError, ReplicaRole,
 };

@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use switchboard_engine::command::{Ack, Claim, Enqueue};
-use switchboard_engine::fs::sim::SimFiles;
+use switchboard_engine::internal::fs::sim::SimFiles;
+use switchboard_engine::internal::{Ack, Claim, Enqueue};
 use switchboard_engine::{
-    Command, CommandStatus, DeviceId, LogId, ManualClock, MessageKind, Reply,
+    CommandStatus, DeviceId, LogId, ManualClock, MessageKind,
+    internal::{Command, Reply},
 };
 use switchboard_raft::{Group, Node, NodeOptions};
 

@@ -4,9 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::support::{START_MS, enqueue, options, sim_disk};
-use switchboard_engine::command::Enqueue;
-use switchboard_engine::fs::sim::SimFiles;
-use switchboard_engine::{Command, ManualClock, Reply};
+use switchboard_engine::internal::Enqueue;
+use switchboard_engine::internal::fs::sim::SimFiles;
+use switchboard_engine::{
+    ManualClock,
+    internal::{Command, Reply},
+};
 use switchboard_raft::{Group, Node};
 
 async fn open_and_bootstrap(disk: &SimFiles, clock: &Arc<ManualClock>) -> Node {

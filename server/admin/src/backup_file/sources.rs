@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use switchboard_api::v1::{list_nodes_response, list_shards_response};
-use switchboard_engine::META_GROUP;
+use switchboard_engine::internal::META_GROUP;
 
 /// Older releases name no group.
 fn group_of(shard: &list_shards_response::Shard) -> u32 {

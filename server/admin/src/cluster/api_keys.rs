@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use aws_lc_rs::rand;
 use switchboard_api::{v1, validate};
-use switchboard_engine::{
-    AddApiKey, ApiKeyInfo, Command, FormatFeature, RemoveApiKey, limits::API_KEYS_MAX,
+use switchboard_engine::internal::{
+    AddApiKey, ApiKeyInfo, Command, RemoveApiKey, limits::API_KEYS_MAX,
 };
 use switchboard_node::{Forwarder, Replicas, Scope, hash_key, hex};
 use tonic::Status;
@@ -50,8 +50,8 @@ impl ApiKeys {
         let v1::CreateApiKeyRequest { name, request_id, .. } = request;
         // The hash is left out, because the store makes a new key for each attempt.
         let call = v1::CreateApiKeyRequest { name, request_id, ..Default::default() };
-        let mark_id = compute_mark_id(&self.replicas, request_id, &call);
-        self.replicas.require(FormatFeature::ApiKeys, "creating an API key")?;
+        let mark_id = compute_mark_id(request_id, &call);
+        self.replicas.check_serving()?;
         if self.replicas.read_meta(|meta| meta.api_keys().count()) >= API_KEYS_MAX {
             return Err(errors::too_many_api_keys(API_KEYS_MAX));
         }

@@ -5,20 +5,19 @@
 //! again. Each of them changes nothing where it was taken before.
 
 use prost::Message;
-use switchboard_engine::{Command, CommandStatus, FormatFeature, MarkId};
-use switchboard_node::{Replicas, propose};
+use switchboard_engine::{
+    CommandStatus,
+    internal::{Command, MarkId},
+};
+use switchboard_node::propose;
 use switchboard_raft::Group;
 use tonic::{Code, Status};
 
 use crate::errors;
 
-/// The mark of a request with this `request_id`. `None` without an id, and before format 10.
-pub(crate) fn compute_mark_id(
-    replicas: &Replicas,
-    request_id: u64,
-    request: &impl Message,
-) -> Option<MarkId> {
-    if request_id == 0 || !replicas.supports(FormatFeature::CallMarks) {
+/// The mark of a request with this `request_id`. `None` without an id.
+pub(crate) fn compute_mark_id(request_id: u64, request: &impl Message) -> Option<MarkId> {
+    if request_id == 0 {
         return None;
     }
     Some(MarkId::of_call(&request.encode_to_vec(), &Command::Tick, 0))

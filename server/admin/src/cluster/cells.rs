@@ -8,7 +8,7 @@ use switchboard_api::v1::{
     cell_status::State,
     change_cells_request::{Change, Settings},
 };
-use switchboard_engine::{CellId, CellMap, CellPhase, MarkId, ShardRange};
+use switchboard_engine::internal::{CellId, CellMap, CellPhase, MarkId, ShardRange};
 use switchboard_node::{Forwarder, Replicas, list_shards_of};
 use switchboard_raft::{CellChange, CellReport};
 use tokio::sync::Mutex;
@@ -51,7 +51,7 @@ impl CellCommands {
         &self,
         request: v1::ChangeCellsRequest,
     ) -> Result<v1::ChangeCellsResponse, Status> {
-        if self.compute_mark_id(&request).is_none() {
+        if Self::compute_mark_id(&request).is_none() {
             return self.carry_out(request).await;
         }
         self.forwarder.ask_meta_leader(request, |it| self.change_cells_once(it)).await
@@ -64,7 +64,7 @@ impl CellCommands {
     ) -> Result<v1::ChangeCellsResponse, Status> {
         let mut last_call = self.last_call.lock().await;
         self.replicas.confirm_meta_leadership().await?;
-        let mark_id = self.compute_mark_id(&request);
+        let mark_id = Self::compute_mark_id(&request);
         if let Some((last_id, response)) = &*last_call
             && mark_id == Some(*last_id)
         {
@@ -77,12 +77,12 @@ impl CellCommands {
     }
 
     /// After NEEDS_SPLIT, a caller repeats its move without `refuse_split`. That is still the same call.
-    fn compute_mark_id(&self, request: &v1::ChangeCellsRequest) -> Option<MarkId> {
+    fn compute_mark_id(request: &v1::ChangeCellsRequest) -> Option<MarkId> {
         let mut call = request.clone();
         if let Some(Change::BeginMove(shard_move)) = &mut call.change {
             shard_move.refuse_split = false;
         }
-        compute_mark_id(&self.replicas, request.request_id, &call)
+        compute_mark_id(request.request_id, &call)
     }
 
     async fn carry_out(

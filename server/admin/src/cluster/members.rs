@@ -10,7 +10,7 @@ use futures::future::join_all;
 use switchboard_api::v1::{
     self, change_placement_request::Change, peer_service_client::PeerServiceClient,
 };
-use switchboard_engine::{META_GROUP, NodeInfo, NodeState, planted::PlantedBug};
+use switchboard_engine::internal::{META_GROUP, NodeInfo, NodeState, planted::PlantedBug};
 use switchboard_node::{HandshakeError, Membership, PROTOCOL, PeerNodes, Replicas, hex};
 use switchboard_raft::NodeId;
 use switchboard_service::{
@@ -51,9 +51,6 @@ impl Members {
         founders: Vec<v1::NodeInfo>,
         founding_shards: u32,
     ) -> Arc<Self> {
-        if !founders.is_empty() {
-            replicas.expect_founding();
-        }
         if REMOVED_FILE.exists(replicas.raft()).is_ok_and(|exists| exists) {
             peers.mark_removed();
         }

@@ -11,7 +11,7 @@ use switchboard_api::{
     reasons,
     v1::{self, StatusResponse},
 };
-use switchboard_engine::{Command, FORMAT_OLDEST, Formats, RaiseFormat};
+use switchboard_engine::internal::{Command, FORMAT_OLDEST, Formats, RaiseFormat};
 use switchboard_node::{Forwarder, Replicas, reported_formats};
 use switchboard_raft::NodeId;
 use tokio::time::{sleep, timeout};
@@ -75,14 +75,17 @@ impl Upgrades {
         }
     }
 
-    /// Raises the oldest format to the newest one. Leaves any other format as it is.
+    /// Raises the oldest format to the newest one that all nodes read. Leaves any other as it is.
     pub(crate) async fn leave_oldest_format(&self) -> Result<(), Status> {
         // After a restart, this node may not have applied the entry that has raised the format.
         self.read_points.catch_up_with_leader(self.replicas.meta()).await?;
         if self.replicas.active_format() > FORMAT_OLDEST {
             return Ok(());
         }
-        self.commit_upgrade(v1::UpgradeRequest::default()).await.map(drop)
+        let nodes = self.statuses.list_nodes().await.nodes;
+        let statuses = nodes.iter().flat_map(|node| &node.status);
+        let to_format = statuses.map(|status| formats_of(status).newest).min().unwrap_or(0);
+        self.commit_upgrade(v1::UpgradeRequest { to_format, dry_run: false }).await.map(drop)
     }
 
     /// Raises the format. If a node cannot read the new format, the error names the node.
@@ -106,10 +109,7 @@ impl Upgrades {
         let to = choose_format(before, to_format, &statuses);
         let to = to.map_err(|error| from_upgrade_error(&error))?;
         if to > before && !dry_run {
-            self.forwarder
-                .ask_meta_leader(v1::RaiseFormatRequest { to }, |it| self.raise_format(it))
-                .await?;
-            tracing::info!(before, to, "cluster format raised");
+            self.request_raise(to).await?;
         }
         let nodes = infos.into_iter().zip(statuses).map(|(info, (_, status))| {
             let status = status.unwrap_or_default();
@@ -122,6 +122,15 @@ impl Upgrades {
             }
         });
         Ok(v1::UpgradeResponse { format_before: before, format_active: to, nodes: nodes.collect() })
+    }
+
+    /// Has the leader of the meta group raise the format. The caller knows that the nodes can read it.
+    pub(crate) async fn request_raise(&self, to: u32) -> Result<(), Status> {
+        let before = self.replicas.active_format();
+        let request = v1::RaiseFormatRequest { to };
+        self.forwarder.ask_meta_leader(request, |it| self.raise_format(it)).await?;
+        tracing::info!(before, to, "cluster format raised");
+        Ok(())
     }
 
     /// Raises the format. Called on the leader of the meta group.

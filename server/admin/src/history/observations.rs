@@ -8,7 +8,10 @@ use std::{
 
 use switchboard_api::alarm;
 use switchboard_controller::list_ids;
-use switchboard_engine::{GroupId, META_GROUP, MetaState};
+use switchboard_engine::{
+    GroupId,
+    internal::{META_GROUP, MetaState},
+};
 use switchboard_node::{ClusterHistory, EventKind, NewEvent, Replicas};
 use switchboard_raft::{NodeId, Sickness};
 use tokio::time::{sleep, timeout};

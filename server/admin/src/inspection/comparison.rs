@@ -10,7 +10,7 @@ use switchboard_api::v1::{
     self,
     compare_replicas_response::{Outcome, Replica, Shard},
 };
-use switchboard_engine::budget::Urgency;
+use switchboard_engine::internal::budget::Urgency;
 use switchboard_node::{Forwarder, Leaders, Replicas, hex};
 use switchboard_raft::NodeId;
 use tonic::{Code, Status};

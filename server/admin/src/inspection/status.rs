@@ -18,7 +18,7 @@ use switchboard_api::v1::{
     self, CatchUpStatus, catch_up_status::Phase, list_nodes_response, list_shards_response as list,
 };
 use switchboard_controller::RoomChange;
-use switchboard_engine::{ApiKeyId, ApiKeyInfo, NodeInfo, NodeState, ShardRange};
+use switchboard_engine::internal::{ApiKeyId, ApiKeyInfo, NodeInfo, NodeState, ShardRange};
 use switchboard_node::{
     ClusterHistory, EventKind, Forwarder, Leaders, NodeHealth, NodeValues, PeerNodes, Replicas,
     StoreNode, describe_alarm, estimate_memory, has_refused_api_key, hex, node_infos,
@@ -287,8 +287,7 @@ impl NodeStatuses {
         let shards = self.replicas.shard_replicas();
         if shards.iter().chain([self.replicas.meta()]).any(|it| it.status().clock_leaping) {
             let text = "the clock of this machine differs from those of most nodes, or from the \
-                        store's date: synchronise all of them with a time server, and finish \
-                        `switchboard cluster upgrade`";
+                        store's date: synchronise all of them with a time server";
             alarms.push((alarm::CLOCK, text.to_owned()));
         }
         alarms

@@ -10,7 +10,10 @@ use switchboard_controller::{
     ControllerHost, MoveStepReport, MoveStepRequest, NodeFault, NodeReport, ReplacementForecast,
     ResourceBytes, take_move_step,
 };
-use switchboard_engine::{CommandStatus, FormatFeature, MoveStep, ReplicaMove};
+use switchboard_engine::{
+    CommandStatus,
+    internal::{MoveStep, ReplicaMove},
+};
 use switchboard_node::{
     ClusterHistory, EventKind, Forwarder, Leaders, PeerNodes, Replicas, StoreNode,
 };
@@ -21,7 +24,7 @@ use crate::{
     cluster::call_marks::{compute_mark_id, leave_mark},
     errors,
     inspection::status::NodeStatuses,
-    view::summary::{find_sickness, is_of_old_release},
+    view::summary::find_sickness,
 };
 
 pub(crate) struct ServerHost {
@@ -62,18 +65,6 @@ impl ControllerHost for ServerHost {
             let Some(leader) = self.leaders.leader_of(shard) else {
                 return Err(format!("no majority of the replicas of shard {shard} answers"));
             };
-            // An earlier release would remove the new voter even after the old one has left.
-            if request.is_undo && request.allowed >= MoveStep::Changing {
-                match self.statuses.poll_status(leader).await {
-                    Some(status) if FormatFeature::Intent.is_in(status.format_newest) => {}
-                    Some(_) => {
-                        return Err(format!(
-                            "node {leader}, the leader, cannot undo this move: upgrade it"
-                        ));
-                    }
-                    None => return Err(format!("node {leader}, the leader, does not answer")),
-                }
-            }
             let answer_here = |it| self.move_steps.advance_move(it);
             let asked = self.forwarder.ask_node(leader, step_request_message(request), answer_here);
             asked.await.map(step_report).map_err(|status| {
@@ -101,7 +92,6 @@ impl ControllerHost for ServerHost {
     }
 }
 
-/// A release before 0.6.0 reports no limits.
 fn node_report(status: &v1::StatusResponse) -> NodeReport {
     let measure = |replica: &v1::ShardStatus| ResourceBytes {
         values: replica.value_memory_bytes,
@@ -121,7 +111,6 @@ fn node_report(status: &v1::StatusResponse) -> NodeReport {
     let value_bytes_max = Some(status.node_value_bytes_max).filter(|bytes| *bytes > 0);
     NodeReport {
         fault,
-        is_of_old_release: is_of_old_release(status),
         value_limit: value_bytes_max.map(|bytes| NodeMemoryLimit::new(machine_bytes, bytes)),
         limits: ResourceBytes {
             values: status.node_value_bytes_max,
@@ -164,7 +153,7 @@ impl MoveSteps {
         let group = self.replicas.shard_replica(request.shard);
         // The caller has checked that the shard exists.
         let group = group.ok_or_else(|| errors::no_leader(request.shard))?;
-        let mark_id = compute_mark_id(&self.replicas, request.request_id, &request);
+        let mark_id = compute_mark_id(request.request_id, &request);
         if mark_id.is_some_and(|id| group.shard().marked_status(id).is_some()) {
             return Ok(v1::TransferLeaderResponse {});
         }

@@ -6,7 +6,10 @@ use switchboard_api::{reasons, v1};
 use switchboard_controller::{
     MoveStepReport, PlacementView, RebalancePlan, SplitAdvice, checks, plan_rebalance,
 };
-use switchboard_engine::{ActiveMove, BeginMoves, Command, CommandStatus, ReplicaMove, Reply};
+use switchboard_engine::{
+    CommandStatus,
+    internal::{ActiveMove, BeginMoves, Command, ReplicaMove, Reply},
+};
 use switchboard_node::{StreamSender, end_with_shutdown_error};
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;

@@ -8,8 +8,8 @@ use switchboard_api::{
     v1::{self, change_placement_request::Change},
 };
 use switchboard_controller::checks;
-use switchboard_engine::{
-    Command, FormatFeature, MetaState, ReplicaMove, ShardRange, SplitCommand, limits::SHARDS_MAX,
+use switchboard_engine::internal::{
+    Command, MetaState, ReplicaMove, ShardRange, SplitCommand, limits::SHARDS_MAX,
 };
 use switchboard_raft::{HandOverProgress, Node};
 use tonic::Status;
@@ -23,7 +23,7 @@ impl Placement {
     pub async fn request_split_change(&self, change: Change) -> Result<(), Status> {
         self.replicas.check_initialized()?;
         self.read_points.catch_up_with_leader(self.replicas.meta()).await?;
-        self.replicas.require(FormatFeature::Splits, "splitting shards")?;
+        self.replicas.check_serving()?;
         self.request_change(change).await.map(drop)
     }
 
@@ -223,9 +223,6 @@ impl Placement {
 /// Records that the new cluster of `node`, which leads its meta group, has the default number of
 /// shards.
 pub(crate) async fn note_default_shards(node: &Node) {
-    if !node.meta().shard().meta(|meta| meta.supports(FormatFeature::DefaultShards)) {
-        return;
-    }
     let proposed = node.meta().propose(vec![Command::Split(SplitCommand::NoteDefaultCount)]);
     let is_noted = async { proposed.ok()?.await.ok() };
     if is_noted.await.is_none() {

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use switchboard_engine::log::LogOpenError;
+use switchboard_engine::LogOpenError;
 use switchboard_node::MembershipFileError;
 use switchboard_raft::{BootstrapError, NodeOpenError};
 use switchboard_service::{BindError, CredentialsError, is_wrong_content};

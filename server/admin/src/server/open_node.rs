@@ -9,7 +9,7 @@
 
 use std::{io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
-use switchboard_engine::{META_GROUP, fs::write_atomic};
+use switchboard_engine::internal::{META_GROUP, fs::write_atomic};
 use switchboard_node::{AddressClaim, PeerNodes, StoreNode, set_rules};
 use switchboard_raft::{BootstrapError, Node, NodeOptions};
 use switchboard_service::event_loops;

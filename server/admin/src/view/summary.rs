@@ -4,7 +4,6 @@
 use serde::Serialize;
 use switchboard_api::alarm;
 use switchboard_api::v1::{self, catch_up_status::Phase, list_nodes_response::Node};
-use switchboard_engine::FormatFeature;
 
 use crate::{inspection::status::replica_status, limits::LAG_ATTENTION_ENTRIES};
 
@@ -84,7 +83,6 @@ impl StoreSummary {
     /// Counts each shard once, as its most advanced replica reports it.
     pub fn new(nodes: &[Node], placement: &[v1::ShardInfo]) -> Self {
         let statuses = || nodes.iter().filter_map(|node| node.status.as_ref());
-        // A node of an earlier release reports no limit.
         let limits = statuses().map(|status| status.value_memory_bytes_max).filter(|it| *it > 0);
         let mut summary = Self {
             nodes_may_fail: count_spare_nodes(nodes, placement),
@@ -126,12 +124,6 @@ pub fn find_node_fault(node: &Node) -> Option<&'static str> {
     }
     let Some(status) = &node.status else { return Some("unreachable") };
     status.disk_almost_full.then_some("disk almost full").or(find_sickness(status))
-}
-
-/// True for release 0.7.0, the last one that cannot read the format with the marks of calls.
-#[must_use]
-pub fn is_of_old_release(status: &v1::StatusResponse) -> bool {
-    !FormatFeature::CallMarks.is_in(status.format_newest)
 }
 
 pub(crate) fn find_sickness(status: &v1::StatusResponse) -> Option<&'static str> {

@@ -15,7 +15,7 @@ use comfy_table::Table;
 use indicatif::ProgressBar;
 use serde::Serialize;
 use switchboard_api::{file_storage::claim_key, v1::ValueWrite};
-use switchboard_engine::{DirectoryKind, ExportError, Store, StoreOpenError, log::LogOpenError};
+use switchboard_engine::{DirectoryKind, ExportError, LogOpenError, Store, StoreOpenError};
 use switchboard_output::{
     CommandError, ErrorContext, OutputFormat,
     format::{format_id, format_time, format_with_causes},

@@ -12,7 +12,7 @@ use std::{
 use clap::Args;
 use serde::{Deserialize, Serialize};
 use switchboard_engine::{
-    AsyncStore, Directory, DirectoryError, Options, Store, StoreOpenError, log::LogOpenError,
+    AsyncStore, Directory, DirectoryError, LogOpenError, Options, Store, StoreOpenError,
 };
 use switchboard_output::{CommandError, ErrorContext};
 use switchboard_pipe::{PipeError, PipeServer, limits::WINDOW_DEFAULT};

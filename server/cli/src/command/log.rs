@@ -7,12 +7,14 @@ use indicatif::ProgressBar;
 use serde::Serialize;
 use switchboard_engine::{
     GroupId, LogId,
-    fs::RealFiles,
-    log::{
-        GroupState,
-        inspect::{self, FrameReport, LogReport, Problem, RecordReport, SegmentReport},
+    internal::{
+        fs::RealFiles,
+        log::{
+            GroupState,
+            inspect::{self, FrameReport, LogReport, Problem, RecordReport, SegmentReport},
+        },
+        scrub::{self, ScrubFault, ScrubReport},
     },
-    scrub::{self, ScrubFault, ScrubReport},
 };
 use switchboard_output::{
     CommandError, OutputFormat,

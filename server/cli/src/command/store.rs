@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::Args;
-use switchboard_engine::fs::lacks_descriptors;
+use switchboard_engine::internal::fs::lacks_descriptors;
 use switchboard_output::CommandError;
 use switchboard_output::format::format_with_causes;
 use switchboard_process::{addresses, config::is_host_port};
@@ -137,7 +137,7 @@ pub(super) fn write_addresses(data: &Path, bound: &[(&'static str, SocketAddr)])
 mod tests {
     use std::sync::Arc;
 
-    use switchboard_engine::fs::sim::SimFiles;
+    use switchboard_engine::internal::fs::sim::SimFiles;
 
     use super::*;
 

@@ -13,7 +13,7 @@ use switchboard_api::{
 };
 use switchboard_engine::{
     LogId,
-    backup::{BackupWriter, Manifest, Part},
+    internal::backup::{BackupWriter, Manifest, Part},
 };
 use switchboard_sdk::ClientOptions;
 use switchboard_store::{RestoreOptions, StoreServer};

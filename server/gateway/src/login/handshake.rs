@@ -15,7 +15,7 @@ use switchboard_api::{
     validate,
 };
 use switchboard_sdk::Lease;
-use switchboard_sdk::session_calls::SessionClaim;
+use switchboard_sdk::internal::SessionClaim;
 use tokio::time::{Instant, timeout_at};
 
 use super::{LoginService, arrival::LoginArrival};
@@ -30,10 +30,6 @@ use crate::{
     tokens::{TokenGrant, TokenRefusal, device_in_token},
     transport::{DeviceSocket, SocketError, SocketEvent},
 };
-
-/// The longest push token that store nodes of release 0.1 accept. With a longer push token, they
-/// refuse the whole claim.
-const LEGACY_PUSH_TOKEN_BYTES_MAX: usize = 512;
 
 /// The shortest retry delay for a device whose claim the store could not process.
 const CLAIM_RETRY_AFTER: Duration = Duration::from_millis(500);
@@ -264,20 +260,14 @@ async fn claim_with_push_token(
     push_token: String,
     forgets_token: bool,
 ) -> claim_response::Result {
-    let mut error = validate::push_token(&push_token).err().map(|error| error.to_string());
+    let error = validate::push_token(&push_token).err().map(|error| error.to_string());
     if error.is_none() {
         claim.item.push_token = push_token;
     }
     if claim.item.push_token.is_empty() && forgets_token {
         claim.item.push_token = NO_PUSH_TOKEN.to_owned();
     }
-    let length = claim.item.push_token.len();
-    let retry_claim = claim.without_push_token();
     let mut result = gateway.store.claim(claim).await;
-    if result.status() == ItemStatus::Invalid && length > LEGACY_PUSH_TOKEN_BYTES_MAX {
-        error = Some(format!("the store refused a push token of {length} bytes"));
-        result = gateway.store.claim(retry_claim).await;
-    }
     result.push_token_error = error.unwrap_or(result.push_token_error);
     if !result.push_token_error.is_empty() {
         gateway.metrics.push_tokens_refused.increment(1);

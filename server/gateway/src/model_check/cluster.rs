@@ -15,7 +15,8 @@ use switchboard_api::{
     v1::{ConnectionRef, Message, SessionInfo, deliver_request},
 };
 use switchboard_engine::{
-    self as engine, Command, CommandStatus, DeviceId, Enqueue, MessageKind, Reply,
+    self as engine, CommandStatus, DeviceId, MessageKind,
+    internal::{Command, Enqueue, Reply},
 };
 
 use self::{in_flight::InFlightMessage, sender::ModelSender};

@@ -4,12 +4,14 @@ use std::{path::Path, sync::Arc};
 
 use switchboard_api::v1::{self, DeviceRef, SessionInfo};
 use switchboard_engine::{
-    Command, DeviceId, EndIncarnation, EntryBuilder, EntryPayload, GatewayKind, GroupId, Init,
-    InitCluster, LogId, META_GROUP, MessageKind, RegisterGateway, Reply, Rules, Session, Shard,
-    ShardOptions,
-    fs::sim::SimFiles,
-    group_of_shard,
-    log::{Log, LogOptions, Record, WriterMode},
+    DeviceId, GroupId, LogId, LogOptions, MessageKind, Rules, Session,
+    internal::{
+        Command, EndIncarnation, EntryBuilder, EntryPayload, GatewayKind, Init, InitCluster,
+        META_GROUP, RegisterGateway, Reply, Shard, ShardOptions,
+        fs::sim::SimFiles,
+        group_of_shard,
+        log::{Log, Record, WriterMode},
+    },
 };
 
 const SHARD_GROUP: GroupId = group_of_shard(0);
@@ -106,7 +108,7 @@ impl ModelStore {
                 usize::try_from(request.bytes_max).expect("a size"),
             )
             .expect("a page");
-        let message = |stored: switchboard_engine::StoredMessage| v1::Message {
+        let message = |stored: switchboard_engine::internal::StoredMessage| v1::Message {
             message_id: stored.message_id.to_vec().into(),
             from: Some(device_ref(&stored.from)),
             seq: stored.seq,

@@ -4,7 +4,6 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use switchboard_api::reasons;
 use switchboard_api::v1::{
     DeviceRef, FetchRequest, ItemStatus, Read, ack_request, claim_response, locate_response,
     release_request,
@@ -12,7 +11,7 @@ use switchboard_api::v1::{
 use switchboard_process::event_loops;
 use switchboard_sdk::{
     Client, Error, Lane, PerLane,
-    session_calls::{PendingClaim, SessionCalls, SessionClaim},
+    internal::{PendingClaim, SessionCalls, SessionClaim},
 };
 use tokio::{
     runtime::Handle,
@@ -188,12 +187,6 @@ impl StoreRequests {
             connection.send_input(ConversationInput::FetchCompleted { id, page });
         });
     }
-}
-
-/// Whether the store lacks the call, because it runs an older release or writes an older format.
-pub(crate) fn needs_upgrade(error: &Error) -> bool {
-    let Error::Rejected { reason, .. } = error else { return false };
-    matches!(&reason[..], reasons::FORMAT_TOO_OLD | "UNIMPLEMENTED")
 }
 
 fn failed_claim(status: ItemStatus) -> claim_response::Result {

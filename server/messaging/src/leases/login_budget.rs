@@ -14,7 +14,7 @@
 use std::time::{Duration, Instant};
 
 use switchboard_api::v1::ActivityResponse;
-use switchboard_engine::{GatewayInfo, GatewayKind};
+use switchboard_engine::internal::{GatewayInfo, GatewayKind};
 
 use super::{Incarnation, Leases};
 use crate::limits;

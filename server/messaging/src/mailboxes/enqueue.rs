@@ -5,8 +5,10 @@ use switchboard_api::{
     validate,
 };
 use switchboard_engine::{
-    Command, CommandStatus, Enqueue, EnqueueForDevices, EnqueueFromUser, EnqueueReply,
-    FormatFeature, MetaState, Reply,
+    CommandStatus,
+    internal::{
+        Command, Enqueue, EnqueueForDevices, EnqueueFromUser, EnqueueReply, MetaState, Reply,
+    },
 };
 use switchboard_node::BatchProposal;
 use switchboard_service::traces::{BatchSpans, TraceStep, TracedItem};
@@ -41,8 +43,7 @@ impl Mailboxes {
         }
         self.held_removals.note_messages(request.items.iter().map(|it| convert::user_of(&it.to)));
 
-        let format = self.replicas.active_format();
-        let commands = request.items.into_iter().map(|item| self.build_enqueue(item, format));
+        let commands = request.items.into_iter().map(|item| self.build_enqueue(item));
         let proposal = BatchProposal::propose_to_working_shards(&self.replicas, commands);
         let replies = proposal.replies().await.into_call_replies()?;
 
@@ -58,7 +59,7 @@ impl Mailboxes {
         Ok(v1::EnqueueResponse { results, ..Default::default() })
     }
 
-    fn build_enqueue(&self, item: Item, format: u32) -> Result<Command, ItemStatus> {
+    fn build_enqueue(&self, item: Item) -> Result<Command, ItemStatus> {
         validate::enqueue_item(&item).map_err(|fault| fault.status())?;
         let to = decode_device(item.to);
         let enqueue = Enqueue {
@@ -70,15 +71,12 @@ impl Mailboxes {
             kind: decode_message_kind(item.kind),
             body: item.body,
         };
-        if item.is_from_user && FormatFeature::Access.is_in(format) {
+        if item.is_from_user {
             let checked =
                 EnqueueFromUser::new(self.default_policy, item.device_list_version, enqueue);
             return Ok(Command::EnqueueFromUser(checked));
         }
-        // Before `FORMAT_DEVICE_KEYS`, no user has a device list, so there is nothing to check.
-        if let Some(device_list_version) = item.device_list_version
-            && FormatFeature::DeviceKeys.is_in(format)
-        {
+        if let Some(device_list_version) = item.device_list_version {
             let checked = EnqueueForDevices { device_list_version, enqueue };
             return Ok(Command::EnqueueForDevices(checked));
         }

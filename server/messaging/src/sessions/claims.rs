@@ -20,10 +20,12 @@ use switchboard_api::{
     validate,
 };
 use switchboard_engine::{
-    CancelClaim, Claim, ClaimReply, ClaimWithToken, Command, CommandStatus, DeviceId,
-    FormatFeature, MarkId, MetaState, PRIMARY_DEVICE, Position, Reply, SessionRecord, Shard,
-    limits::{DATED_GENERATION_MIN, SHORT_PUSH_TOKEN_BYTES_MAX},
-    planted::PlantedBug,
+    CommandStatus, DeviceId, PRIMARY_DEVICE,
+    internal::{
+        CancelClaim, Claim, ClaimReply, ClaimWithToken, Command, FormatFeature, MarkId, MetaState,
+        Position, Reply, ResumeTab, SessionRecord, Shard, limits::DATED_GENERATION_MIN,
+        planted::PlantedBug,
+    },
 };
 use switchboard_node::{BatchProposal, ProposalFailure, Replicas};
 use switchboard_wire::decode_device;
@@ -52,8 +54,9 @@ pub(crate) struct Sessions {
 /// One item, from the request to the response.
 struct ClaimInFlight {
     claim: Claim,
-    /// True if the device of `claim` is a new tab.
+    /// True if the device of `claim` is a tab.
     is_shared: bool,
+    resumes_tab: bool,
     token_issued_at_ms: u64,
     /// True if the token names no device, and the format can say so.
     has_user_token: bool,
@@ -141,7 +144,7 @@ impl Sessions {
         incarnation: u64,
     ) -> ClaimInFlight {
         let push_token_error = self.drop_invalid_push_token(&mut item);
-        let is_shared = item.tab_number != 0;
+        let is_shared = item.claimed_tab().is_some();
         let stage = match validate::claim_item(&item) {
             Ok(()) => ClaimStage::Unanswered,
             Err(fault) => ClaimStage::Refused(fault.status()),
@@ -155,6 +158,7 @@ impl Sessions {
                 push_token: item.push_token.into(),
             },
             is_shared,
+            resumes_tab: item.resumed_tab_number != 0,
             token_issued_at_ms: item.token_issued_at_ms,
             has_user_token: item.token_names_no_device,
             waited_ms: item.waited_ms,
@@ -173,19 +177,9 @@ impl Sessions {
         if token.is_empty() || token == NO_PUSH_TOKEN {
             return String::new();
         }
-        let is_too_early = token.len() > SHORT_PUSH_TOKEN_BYTES_MAX
-            && !self.replicas.supports(FormatFeature::PushTokens);
-        let error = match validate::push_token(token) {
-            Err(error) => error.to_string(),
-            Ok(()) if is_too_early => format!(
-                "`push_token` has {} bytes: the limit is {SHORT_PUSH_TOKEN_BYTES_MAX} until the \
-                 operator runs `switchboard cluster upgrade`",
-                token.len()
-            ),
-            Ok(()) => return String::new(),
-        };
+        let Err(error) = validate::push_token(token) else { return String::new() };
         item.push_token.clear();
-        error
+        error.to_string()
     }
 
     /// Waits until this node has applied the registration of `incarnation`, which may have just
@@ -220,7 +214,6 @@ impl Sessions {
 
     /// Admits the claims that are neither answered already nor overtaken.
     fn decide(&self, claims: &mut [ClaimInFlight], led: &[ShardItems], waited: Duration) {
-        let has_marks = self.replicas.supports(FormatFeature::CallMarks);
         let mut recent = self.lock_recent_claims();
         for item in claims.iter_mut() {
             item.fingerprints = recent.identify(&item.claim);
@@ -234,12 +227,14 @@ impl Sessions {
             for position in &shard.positions {
                 let item = &mut claims[*position];
                 item.has_user_token &= has_user_tokens;
-                if item.is_shared && !self.supports(shard.replica.shard(), FormatFeature::Tabs) {
-                    item.stage = ClaimStage::TabRefused(TabRefusal::ClusterUpgradeNeeded);
+                if item.resumes_tab
+                    && !self.supports(shard.replica.shard(), FormatFeature::ResumedTabs)
+                {
+                    item.stage = ClaimStage::TabRefused(TabRefusal::NotResumable);
                     continue;
                 }
                 let waited = waited + Duration::from_millis(item.waited_ms.into());
-                if has_marks && !waited.is_zero() && !REPEATED_CLAIM_UNMARKED.is_planted() {
+                if !waited.is_zero() && !REPEATED_CLAIM_UNMARKED.is_planted() {
                     item.mark = MarkId::of_claim(&item.claim);
                 }
                 item.called_at_ms = now_ms.saturating_sub(waited.as_millis() as u64);
@@ -273,14 +268,12 @@ impl Sessions {
 
     /// Proposes the claims that need a log entry, and records their outcomes.
     async fn propose(&self, claims: &mut [ClaimInFlight]) -> Result<(), Status> {
-        let can_check_revocations = self.replicas.supports(FormatFeature::Revocations);
         let mut proposed = Vec::with_capacity(claims.len());
         proposed.extend(claims.iter_mut().filter(|item| item.stage.needs_entry()));
-        let commands = proposed.iter().map(|item| Ok(item.to_command(can_check_revocations)));
+        let commands = proposed.iter().map(|item| Ok(item.to_command()));
         let proposal = BatchProposal::<ProposalFailure>::propose(&self.replicas, commands);
         let replies = proposal.replies().await.into_call_replies();
 
-        let has_marks = self.replicas.supports(FormatFeature::CallMarks);
         let mut recent = self.lock_recent_claims();
         if replies.is_err() {
             for item in &proposed {
@@ -306,11 +299,6 @@ impl Sessions {
                     ClaimStage::Refused(status_of(&refused.map_err(ItemStatus::from)))
                 }
             };
-        }
-        if !has_marks {
-            for item in claims.iter().filter(|item| item.waited_ms > 0 && item.has_session()) {
-                recent.expect_lost_attempt(item.fingerprints);
-            }
         }
         Ok(())
     }
@@ -364,7 +352,7 @@ impl ClaimInFlight {
         Some(if self.mark.is_some() { ClaimStage::Admitted } else { ClaimStage::Applied(reply) })
     }
 
-    fn to_command(&self, can_check_revocations: bool) -> Command {
+    fn to_command(&self) -> Command {
         let claim = self.claim.clone();
         if matches!(self.stage, ClaimStage::Cancelling) {
             let Claim { device, gateway_id, incarnation, connection_id, .. } = claim;
@@ -372,13 +360,16 @@ impl ClaimInFlight {
             return Command::CancelClaim(cancel);
         }
         let token_issued_at_ms = self.token_issued_at_ms;
-        let command = if self.is_shared && self.has_user_token {
+        let command = if self.resumes_tab {
+            let login = ClaimWithToken { claim, token_issued_at_ms };
+            Command::ResumeTab(ResumeTab { login, has_user_token: self.has_user_token })
+        } else if self.is_shared && self.has_user_token {
             Command::ClaimSharedWithUserToken(ClaimWithToken { claim, token_issued_at_ms })
         } else if self.is_shared {
             Command::ClaimShared(ClaimWithToken { claim, token_issued_at_ms })
         } else if token_issued_at_ms > 0 && self.has_user_token {
             Command::ClaimWithUserToken(ClaimWithToken { claim, token_issued_at_ms })
-        } else if token_issued_at_ms > 0 && can_check_revocations {
+        } else if token_issued_at_ms > 0 {
             Command::ClaimWithToken(ClaimWithToken { claim, token_issued_at_ms })
         } else {
             Command::Claim(claim)
@@ -400,10 +391,6 @@ impl ClaimInFlight {
             login.device = PRIMARY_DEVICE;
         }
         !shard.is_revoked(&login, self.token_issued_at_ms)
-    }
-
-    fn has_session(&self) -> bool {
-        matches!(&self.stage, ClaimStage::Applied(reply) if reply.status == CommandStatus::Ok)
     }
 }
 
@@ -491,16 +478,14 @@ fn add_login_status(
     let login = shard.login_status(device);
     result.one_time_keys = login.keys.one_time_keys.into();
     result.device_list_version = login.keys.device_list_version;
-    if shard.supports(FormatFeature::ListedDevices) {
-        let history = login.history.unwrap_or_default();
-        result.mailbox_history = Some(v1::MailboxHistory {
-            generation: restore_number(Position::clamped(result.epoch).generation(), meta),
-            losses: history.losses,
-            acknowledged_epoch: history.acknowledged_epoch,
-            acknowledged_seq: history.acknowledged_seq,
-            has_keys: login.history.is_some(),
-        });
-    }
+    let history = login.history.unwrap_or_default();
+    result.mailbox_history = Some(v1::MailboxHistory {
+        generation: restore_number(Position::clamped(result.epoch).generation(), meta),
+        losses: history.losses,
+        acknowledged_epoch: history.acknowledged_epoch,
+        acknowledged_seq: history.acknowledged_seq,
+        has_keys: login.history.is_some(),
+    });
     let access = shard.access_status(&device.user, shard.log_time_ms());
     result.access_version = access.version;
     result.refuses_direct_receipts = access.excludes_users;

@@ -26,7 +26,10 @@ use std::{
 use futures::future::join_all;
 use parking_lot::Mutex;
 use switchboard_api::v1::{ConnectionChange, ReportedEntriesRequest, ReportedEntriesResponse};
-use switchboard_engine::{GatewayInfo, GatewayKind, GroupId};
+use switchboard_engine::{
+    GroupId,
+    internal::{GatewayInfo, GatewayKind},
+};
 use switchboard_node::{PeerNodes, Replicas};
 use switchboard_raft::{AppliedEntry, Group};
 use switchboard_service::Shutdown;
@@ -38,7 +41,6 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tokio_util::sync::DropGuard;
-use tonic::Code;
 
 use self::queue::UnreportedEvents;
 use super::events::changes::events_of;
@@ -308,12 +310,7 @@ impl WebhookChats {
     async fn ask(&self, chat: ChatProcess) {
         let (_, address) = &chat;
         let answer = timeout(ROUTE_TIMEOUT, self.chats.report_connections(address, Vec::new()));
-        let has_webhook = match answer.await {
-            Ok(Ok(has_webhook)) => has_webhook,
-            // A chat process of release 0.5.0 gets these events from the gateways.
-            Ok(Err(error)) if error.code() == Code::Unimplemented => false,
-            _ => return,
-        };
+        let Ok(Ok(has_webhook)) = answer.await else { return };
         let mut answers = self.answers.lock();
         if has_webhook {
             answers.had_webhook = Some(true);

@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use switchboard_api::v1::{
     DeviceRef, Read, SessionInfo, WatchRequest, WatchResponse, watch_response::Change,
 };
-use switchboard_engine::{GroupId, planted::PlantedBug};
+use switchboard_engine::{GroupId, internal::planted::PlantedBug};
 use switchboard_node::{Leaders, PeerNodes, Replicas, StreamPermit, StreamSender, end_with_error};
 use switchboard_raft::AppliedEntry;
 use switchboard_service::{Shutdown, grpc::Patience};

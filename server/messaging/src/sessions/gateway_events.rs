@@ -1,39 +1,45 @@
 //! Tells a gateway about new messages and ended sessions of its connections: as a stream, or as
 //! the changes since the gateway last asked.
 
+mod gateway_watch;
+mod replica_feed;
+mod stream_queue;
+
 use std::{
     collections::{BTreeMap, HashMap},
     sync::{Arc, Weak},
     time::Duration,
 };
 
-use futures::{
-    StreamExt as _,
-    future::ready,
-    stream::{self, BoxStream},
-};
+use bytes::Bytes;
 use parking_lot::Mutex;
-use switchboard_api::v1::{
-    GatewayEvent, SessionChangesRequest, SessionChangesResponse, WatchGatewayEventsRequest,
-    gateway_event::Kind,
-    gateway_event_service_client::GatewayEventServiceClient,
-    session_changes_response::{self, Connection},
+use switchboard_api::{
+    rpc::WireMessage as _,
+    v1::{
+        SessionChangesRequest, SessionChangesResponse, WatchGatewayEventsRequest,
+        gateway_event::Kind,
+        session_changes_response::{self, Connection},
+    },
 };
 use switchboard_engine::{
-    CommandStatus, Reply, Session, ShardRange, directory::backend::SessionChange,
+    CommandStatus, Session,
+    internal::{Reply, ShardRange},
 };
-use switchboard_node::{Replicas, ResponseStream, ShardWatch, Watches};
+use switchboard_node::{Replicas, ResponseStream, Watches};
 use switchboard_raft::{AppliedEntry, Group};
 use switchboard_service::Shutdown;
-use switchboard_transport::IncomingMessages;
 use tokio::{
     sync::broadcast::{Receiver, error::TryRecvError},
     time::{Instant, sleep, timeout},
 };
-use tokio_stream::wrappers::BroadcastStream;
-use tonic::{Status, transport::Channel};
+use tonic::Status;
 
-use crate::{convert, errors, limits::JOURNAL_READ_INTERVAL};
+use self::{
+    gateway_watch::GatewayWatch,
+    replica_feed::{ReplicaFeeds, find_changes},
+    stream_queue::{NodeEventBytes, StreamQueue},
+};
+use crate::{errors, limits::JOURNAL_READ_INTERVAL};
 
 /// Changed connections that a journal keeps for one gateway, and that one response names.
 const CHANGED_CONNECTIONS_MAX: usize = 128 * 1024;
@@ -48,6 +54,8 @@ pub(crate) struct GatewayEvents {
     watches: Arc<Watches>,
     shutdown: Shutdown,
     journals: ChangeJournals,
+    feeds: Arc<ReplicaFeeds>,
+    queued_bytes: NodeEventBytes,
 }
 
 impl GatewayEvents {
@@ -61,6 +69,8 @@ impl GatewayEvents {
             watches: watches.clone(),
             shutdown: shutdown.clone(),
             journals: ChangeJournals::default(),
+            feeds: Arc::new(ReplicaFeeds::new(shutdown)),
+            queued_bytes: NodeEventBytes::default(),
         })
     }
 
@@ -125,11 +135,12 @@ impl GatewayEvents {
         journal
     }
 
-    /// Streams the events of a live gateway's sessions, from all shards.
+    /// Streams the events of a live gateway's sessions. The request and the events are encoded.
     pub(crate) async fn watch_gateway(
         &self,
-        request: WatchGatewayEventsRequest,
-    ) -> Result<ResponseStream<GatewayEvent>, Status> {
+        request: Bytes,
+    ) -> Result<ResponseStream<Bytes>, Status> {
+        let request = WatchGatewayEventsRequest::read_from(request)?;
         let all_shards =
             || Ok(0..self.replicas.shard_count().ok_or_else(errors::not_initialized)?);
         all_shards()?;
@@ -139,44 +150,10 @@ impl GatewayEvents {
             errors::check_applied(CommandStatus::UnknownGateway)?;
         }
         let permit = self.watches.limits.admit_cluster_stream()?;
-        self.watches.watch_shards(GatewayWatch(request), permit, all_shards).await
+        let queue = Arc::new(StreamQueue::new(&self.queued_bytes, request.accepts_messages));
+        let watch = GatewayWatch { request, feeds: self.feeds.clone(), queue };
+        self.watches.watch_shards(watch, permit, all_shards).await
     }
-}
-
-#[derive(Clone)]
-struct GatewayWatch(WatchGatewayEventsRequest);
-
-impl ShardWatch for GatewayWatch {
-    type Event = GatewayEvent;
-
-    fn shards_mut(&mut self) -> &mut Vec<u32> {
-        &mut self.0.shards
-    }
-
-    fn follow_replica(&self, replica: &Group) -> Result<BoxStream<'static, GatewayEvent>, Status> {
-        let gateway = (self.0.gateway_id, self.0.incarnation);
-        let entries =
-            BroadcastStream::new(replica.applied_events()).scan((), |(), it| ready(it.ok()));
-        let events = entries.flat_map(move |entry| {
-            let events = entry.replies().iter().flat_map(|reply| find_events(reply, gateway));
-            stream::iter(events.collect::<Vec<_>>())
-        });
-        Ok(events.boxed())
-    }
-
-    async fn follow_node(self, node: Channel) -> Result<IncomingMessages<GatewayEvent>, Status> {
-        Ok(GatewayEventServiceClient::new(node).watch(self.0).await?.into_inner().boxed())
-    }
-}
-
-fn find_events(reply: &Reply, gateway: (u32, u64)) -> impl Iterator<Item = GatewayEvent> {
-    let own =
-        find_changes(reply).filter(move |(_, it, _)| (it.gateway_id, it.incarnation) == gateway);
-    own.map(|(kind, session, seq)| GatewayEvent {
-        kind: kind.into(),
-        session: Some(convert::session_info(session.clone())),
-        seq,
-    })
 }
 
 /// The journal of each shard. A task owns each journal. The outer lock is held to find or add one.
@@ -263,17 +240,4 @@ impl ChangeJournal {
         self.gateways.retain(|_, changes| changes.asked_at.elapsed() < JOURNAL_IDLE_MAX);
         !self.gateways.is_empty()
     }
-}
-
-/// For each session that a reply concerns: the kind of change, the session, and the seq of a new message.
-fn find_changes(reply: &Reply) -> impl Iterator<Item = (Kind, &Session, u64)> {
-    SessionChange::find_all(reply).flat_map(|(change, sessions)| {
-        let (kind, seq) = match change {
-            SessionChange::Message { seq } => (Kind::Message, seq),
-            SessionChange::Replaced => (Kind::Replaced, 0),
-            SessionChange::Revoked => (Kind::Revoked, 0),
-            SessionChange::Released => (Kind::Released, 0),
-        };
-        sessions.iter().map(move |session| (kind, session, seq))
-    })
 }

@@ -21,7 +21,7 @@ use switchboard_api::{
     v1::{self, ItemFault, ItemStatus, Read, locate_response},
     validate::{self, ValidationError},
 };
-use switchboard_engine::{MetaState, SessionRecord};
+use switchboard_engine::internal::{MetaState, SessionRecord};
 use switchboard_node::{
     AttemptVerdict, Destination, Forwarder, LeaderCall, LoadMonitor, PeerNodes, PendingOutcomes,
     Reach, Replicas, RequestTarget, StreamSender, end_with_error, valid,

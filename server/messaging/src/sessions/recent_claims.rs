@@ -8,9 +8,7 @@
 //!
 //! This is not replicated. A new leader compares a held claim with the time of the session instead,
 //! or with the time in the mark of a claim that was committed late. Late attempts of an answered claim
-//! are refused by its mark in the log, and before format 10 by [`lost_attempts`].
-
-mod lost_attempts;
+//! are refused by its mark in the log.
 
 use std::{
     collections::VecDeque,
@@ -19,9 +17,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use switchboard_engine::{Claim, ClaimReply, CommandStatus, DeviceId, SessionRecord};
-
-use self::lost_attempts::LostAttempts;
+use switchboard_engine::{
+    CommandStatus, DeviceId,
+    internal::{Claim, ClaimReply, SessionRecord},
+};
 
 /// For how long a leader remembers a claim. Two nodes may hold a call one after the other.
 const CLAIMS_REMEMBERED_FOR: Duration = switchboard_node::limits::HOLD_MAX.saturating_mul(2);
@@ -58,8 +57,6 @@ enum ClaimPhase {
     Succeeded,
     Refused,
     Replaced,
-    /// A repeat has succeeded, and the first attempt may still arrive.
-    Expected,
 }
 
 #[derive(Clone, Copy)]
@@ -79,7 +76,6 @@ pub(super) struct RecentClaims {
     now_ms: u64,
     /// A device's latest claim is filed under the device, and an earlier one under its connection.
     claims: NoteTable,
-    lost_attempts: LostAttempts,
 }
 
 impl RecentClaims {
@@ -89,7 +85,6 @@ impl RecentClaims {
             started_at: Instant::now(),
             now_ms: 0,
             claims: NoteTable::default(),
-            lost_attempts: LostAttempts::default(),
         }
     }
 
@@ -97,7 +92,6 @@ impl RecentClaims {
     pub(super) fn advance_to(&mut self, now: Instant) {
         self.now_ms = now.saturating_duration_since(self.started_at).as_millis() as u64;
         self.claims.forget_before(self.time_ago_ms(CLAIMS_REMEMBERED_FOR));
-        self.lost_attempts.forget_old(self.now_ms);
     }
 
     fn time_ago_ms(&self, age: Duration) -> u64 {
@@ -145,9 +139,6 @@ impl RecentClaims {
             if own.is_some_and(|note| self.is_pending(&note)) {
                 return ClaimDecision::Pending;
             }
-            if self.lost_attempts.recognize(claim.connection, self.now_ms) {
-                return ClaimDecision::Overtaken;
-            }
         }
         if was_held && self.latest_login_at_ms(claim.device, session) > called_at_ms {
             return ClaimDecision::Overtaken;
@@ -184,11 +175,6 @@ impl RecentClaims {
         if replaced != claim.connection {
             self.claims.push(replaced, self.new_note(replaced, ClaimPhase::Replaced));
         }
-    }
-
-    /// For a claim that the client has repeated, and that has its session now.
-    pub(super) fn expect_lost_attempt(&mut self, claim: ClaimFingerprints) {
-        self.lost_attempts.expect(claim.connection, self.now_ms);
     }
 
     /// True if a claim that was made after `at_ms` has got a session, or is about to get one.

@@ -25,8 +25,8 @@ use switchboard_api::{
     validate,
 };
 use switchboard_engine::{
-    Command, Erase, EraseReply, FormatFeature, GroupId, Release, Reply, Revoke, RevokeReply,
-    Session,
+    EraseReply, GroupId, Session,
+    internal::{Command, Erase, FormatFeature, Release, Reply, Revoke, RevokeReply},
 };
 use switchboard_node::{BatchProposal, Replicas};
 use switchboard_wire::{decode_device, encode_device};
@@ -62,17 +62,11 @@ impl Revocations {
         })
     }
 
-    /// Fails if the cluster's format predates the revoke and erase commands. Older releases may
-    /// still read the log then, and would not understand these commands.
-    pub fn check_revocations_possible(&self) -> Result<(), Status> {
-        self.replicas.require(FormatFeature::Revocations, "revoking a login or erasing a user")
-    }
-
     pub(crate) async fn revoke(
         &self,
         request: v1::RevokeRequest,
     ) -> Result<v1::RevokeResponse, Status> {
-        let mut marker = CallMarker::new(&self.replicas, request.request_id);
+        let mut marker = CallMarker::new(request.request_id);
         let command = |device: DeviceRef| {
             validate::destination("devices", Some(&device)).map_err(|fault| fault.status())?;
             Ok(marker.mark(Command::Revoke(Revoke { device: decode_device(Some(device)) })))
@@ -120,7 +114,7 @@ impl Revocations {
         &self,
         request: v1::EraseRequest,
     ) -> Result<v1::EraseResponse, Status> {
-        let mut marker = CallMarker::new(&self.replicas, request.request_id);
+        let mut marker = CallMarker::new(request.request_id);
         let command = |user: bytes::Bytes| {
             validate::user(&user).map_err(|fault| fault.status())?;
             Ok(marker.mark(Command::Erase(Erase { user })))

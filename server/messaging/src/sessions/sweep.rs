@@ -6,7 +6,10 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use switchboard_engine::{Command, Release, Reply, Session, planted::PlantedBug};
+use switchboard_engine::{
+    Session,
+    internal::{Command, Release, Reply, planted::PlantedBug},
+};
 use switchboard_node::Replicas;
 use switchboard_raft::Group;
 use tokio::{

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use switchboard_engine::{GroupId, MetaState};
+use switchboard_engine::{GroupId, internal::MetaState};
 use switchboard_raft::{NodeId, NodeMemoryLimit};
 
 use crate::limits::VALUE_MEMORY_ALARM_PERCENT;

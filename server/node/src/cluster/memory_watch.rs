@@ -14,8 +14,11 @@ use switchboard_api::v1::{
     memory_response::{Machine, Replica},
 };
 use switchboard_engine::{
-    GroupId, HandOverPhase, MachineMemory, MemorySample,
-    limits::{MEMORY_VALUES_MIN_DIVISOR, VALUE_MEMORY_BYTES_MAX},
+    GroupId,
+    internal::{
+        HandOverPhase, MachineMemory, MemorySample,
+        limits::{MEMORY_VALUES_MIN_DIVISOR, VALUE_MEMORY_BYTES_MAX},
+    },
 };
 use switchboard_raft::{Group, NodeId, NodeMemoryLimit};
 use switchboard_service::budget::ClientBudget;
@@ -90,7 +93,7 @@ fn new_client_budget(machine_bytes: Option<u64>) -> Arc<ClientBudget> {
 
 #[cfg(target_os = "linux")]
 fn count_undelivered(socket: &tokio::net::TcpStream) -> Option<u64> {
-    switchboard_engine::os::count_queued_socket_bytes(socket).ok()
+    switchboard_engine::internal::os::count_queued_socket_bytes(socket).ok()
 }
 
 #[cfg(not(target_os = "linux"))]

@@ -44,7 +44,10 @@ use switchboard_api::{
         peer_service_client::PeerServiceClient,
     },
 };
-use switchboard_engine::{Formats, GroupId, NodeInfo, fs::Files};
+use switchboard_engine::{
+    GroupId,
+    internal::{Formats, NodeInfo, fs::Files},
+};
 use switchboard_raft::{
     HandOverProgress, NodeId, PeerRequest, PeerResponse, RaftVote, SnapshotFile, Transport,
     TransportError, limits::extra_transfer_time,

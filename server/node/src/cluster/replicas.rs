@@ -4,18 +4,17 @@ pub(crate) mod activity;
 pub(crate) mod proposals;
 
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use switchboard_api::v1::ClusterSummary;
 use switchboard_engine::{
-    CellId, CellPhase, Clock, Command, CommandStatus, FORMAT_OLDEST, FormatFeature, GroupId,
-    KeyRouting, META_GROUP, MetaState, Reply, Shard, ShardRange, ShardSplit, ValueKey,
-    log::SpaceLevel,
+    Clock, CommandStatus, GroupId,
+    internal::{
+        CellId, CellPhase, Command, FormatFeature, KeyRouting, MetaState, Reply, Shard, ShardRange,
+        ShardSplit, ValueKey, log::SpaceLevel,
+    },
 };
 use switchboard_raft::{Consistency, Group, Node, NodeId, Transport as _, shard_of};
 use tonic::Status;
@@ -32,8 +31,6 @@ pub struct Replicas {
     peers: Arc<PeerNodes>,
     raft: Node,
     activity: Arc<ActivityHistory>,
-    /// True if this node has started with `peers` and without data.
-    expects_founding: AtomicBool,
     scan_threads: Arc<tokio::sync::Semaphore>,
     /// When a client has last presented an unknown API key. The lock is held for one access.
     pub(crate) unknown_key_at: parking_lot::Mutex<Option<Instant>>,
@@ -43,7 +40,6 @@ impl Replicas {
     pub(crate) fn new(peers: &Arc<PeerNodes>, raft: Node) -> Arc<Self> {
         let replicas = Arc::new(Self {
             peers: peers.clone(),
-            expects_founding: AtomicBool::new(false),
             scan_threads: Arc::new(tokio::sync::Semaphore::new(limits::SCAN_THREADS_MAX)),
             unknown_key_at: parking_lot::Mutex::default(),
             raft,
@@ -53,12 +49,6 @@ impl Replicas {
         let weak = Arc::downgrade(&replicas);
         peers.own_cluster.set(Box::new(move || weak.upgrade()?.describe_own_cluster()));
         replicas
-    }
-
-    /// Notes that this node may found a cluster by itself, while its clients already call.
-    pub fn expect_founding(&self) {
-        let is_new = self.raft.log().group_state(META_GROUP).last.is_none();
-        self.expects_founding.store(is_new, Relaxed);
     }
 
     /// Whether the cluster began with a backup or an embedded store.
@@ -94,7 +84,7 @@ impl Replicas {
     }
 
     /// Counts links and does not ask for a leader, so that an election changes nothing.
-    fn reaches_meta_majority(&self) -> bool {
+    pub fn reaches_meta_majority(&self) -> bool {
         let voters = self.meta().status().voters;
         let is_reached = |node: &&NodeId| **node == self.node_id() || self.peers.can_reach(**node);
         2 * voters.iter().filter(is_reached).count() > voters.len()
@@ -150,6 +140,20 @@ impl Replicas {
     /// calls of the cluster's clients, and must not answer them from its empty state.
     pub fn check_initialized(&self) -> Result<(), Status> {
         self.shard_count().map(drop).ok_or_else(errors::not_initialized)
+    }
+
+    /// Like [`Self::check_initialized`], but also fails while the cluster [rises](Self::is_rising).
+    pub fn check_serving(&self) -> Result<(), Status> {
+        if self.read_meta(MetaState::has_served_format) {
+            return Ok(());
+        }
+        self.check_initialized()?;
+        Err(errors::format_not_raised())
+    }
+
+    /// True while the cluster is being founded, or has a format that is no longer served.
+    pub fn is_rising(&self) -> bool {
+        !self.read_meta(MetaState::has_served_format) && self.shard_count().is_some()
     }
 
     /// For each shard, its replica on this node.
@@ -334,15 +338,10 @@ impl Replicas {
 
     /// Refuses `call` until the active format has the feature.
     pub fn require(&self, feature: FormatFeature, call: &str) -> Result<(), Status> {
-        let format = self.active_format();
-        if feature.is_in(format) {
+        if self.supports(feature) {
             return Ok(());
         }
-        self.check_initialized()?;
-        // A founding begins in the oldest format, and ends by raising it.
-        if format <= FORMAT_OLDEST && self.expects_founding.load(Relaxed) {
-            return Err(errors::format_not_raised());
-        }
+        self.check_serving()?;
         Err(errors::format_too_old(call, feature))
     }
 
@@ -478,17 +477,6 @@ impl Replicas {
                 .is_some_and(|(shard, _)| !meta.placement().may_have_replica(shard, self.node_id()))
         });
         (!has_moved_away).then_some(replica)
-    }
-
-    /// Fails if the cluster's format predates access lists, budgets and reports.
-    pub fn check_format_supports_access(&self) -> Result<(), Status> {
-        self.require(FormatFeature::Access, "using access lists, budgets or reports")
-    }
-
-    /// Fails if the cluster's format predates the public-key commands. Older releases may still
-    /// read the log then, and would not understand these commands.
-    pub fn check_format_supports_keys(&self) -> Result<(), Status> {
-        self.require(FormatFeature::DeviceKeys, "publishing keys of devices")
     }
 }
 

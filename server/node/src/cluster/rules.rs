@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use switchboard_api::limits::SHARDS_DEFAULT;
-use switchboard_engine::{Command, MetaState, RaiseFormat};
+use switchboard_engine::internal::{Command, MetaState, RaiseFormat};
 use switchboard_raft::{Group, Node, Overloaded, ProposeError};
 
 use super::replicas::Replicas;

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use switchboard_api::v1;
-use switchboard_engine::{CellId, CellMap, MetaState, NodeInfo};
+use switchboard_engine::internal::{CellId, CellMap, MetaState, NodeInfo};
 use switchboard_service::{Shutdown, grpc::out_of_service};
 use tokio::sync::watch;
 

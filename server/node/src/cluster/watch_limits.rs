@@ -12,7 +12,7 @@ use std::sync::{
 };
 
 use switchboard_api::limits::WATCHES_PER_CONNECTION_MAX;
-use switchboard_engine::SharedChangeLimit;
+use switchboard_engine::internal::SharedChangeLimit;
 use switchboard_service::grpc::Caller;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;

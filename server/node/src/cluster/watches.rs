@@ -1,15 +1,15 @@
 //! Joins the events of several shards into one stream, which ends rather than skips an event.
 //!
 //! The events come from the replicas on this node. For other shards, this node makes the same call
-//! at a node that has a replica. The default value of an event means STARTED.
+//! at a node that has a replica. The default value of a response means STARTED.
 
-use std::{collections::BTreeMap, ops::Range, sync::Arc};
+use std::{collections::BTreeMap, future::ready, ops::Range, sync::Arc};
 
 use futures::{
     FutureExt as _, StreamExt as _,
     stream::{self, BoxStream, SelectAll},
 };
-use switchboard_engine::ShardRange;
+use switchboard_engine::internal::ShardRange;
 use switchboard_raft::{Group, NodeId};
 use switchboard_service::Shutdown;
 use switchboard_transport::IncomingMessages;
@@ -33,19 +33,27 @@ use crate::{
 };
 
 /// A request for the events of shards.
-pub trait ShardWatch: Clone + Send + Sync {
-    type Event: Default + Send + 'static;
+pub trait ShardWatch: Clone + Send + Sync + 'static {
+    type Event: Send + 'static;
+    type Response: Default + Send + 'static;
 
-    /// The shards to watch. Only other nodes name any; empty means all.
+    /// The shards to watch; empty means all. Named shards have to be on this node.
     fn shards_mut(&mut self) -> &mut Vec<u32>;
 
     /// Subscribes before it returns. The stream ends if it loses an event.
-    fn follow_replica(&self, replica: &Group) -> Result<BoxStream<'static, Self::Event>, Status>;
+    fn follow_replica(&self, replica: &Arc<Group>) -> BoxStream<'static, Self::Event>;
 
     fn follow_node(
         self,
         node: Channel,
     ) -> impl Future<Output = Result<IncomingMessages<Self::Event>, Status>> + Send;
+
+    /// Sends the events of all sources. Returns when they end, or when the watch cannot go on.
+    fn pass_on(
+        self,
+        events: BoxStream<'static, Self::Event>,
+        responses: &StreamSender<Self::Response>,
+    ) -> impl Future<Output = ()> + Send;
 }
 
 /// `None` marks the end of a source.
@@ -107,7 +115,7 @@ impl Watches {
         mut request: W,
         permit: StreamPermit,
         list_shards: impl FnOnce() -> Result<Range<u32>, Status>,
-    ) -> Result<ResponseStream<W::Event>, Status> {
+    ) -> Result<ResponseStream<W::Response>, Status> {
         let mut replica_changes = self.replica_changes.subscribe();
         let table = self.replicas.shard_table();
         let count = table.len() as u32;
@@ -131,7 +139,7 @@ impl Watches {
                 {
                     continue;
                 }
-                sources.push(request.follow_replica(replica)?.map(Some).chain(end()).boxed());
+                sources.push(request.follow_replica(replica).map(Some).chain(end()).boxed());
                 continue;
             }
             let node = self.leaders.remote_shard_leader(shard, replica.as_deref());
@@ -160,11 +168,9 @@ impl Watches {
         self.shutdown.spawn(async move {
             let _permit = permit;
             let pass_on = async {
-                let mut next = Some(W::Event::default());
-                while let Some(event) = next
-                    && responses.send(Ok(event)).await.is_ok()
-                {
-                    next = sources.next().await.flatten();
+                if responses.send(Ok(W::Response::default())).await.is_ok() {
+                    let until_first_end = sources.scan((), |(), event| ready(event));
+                    request.pass_on(until_first_end.boxed(), &responses).await;
                 }
             };
             let fell_behind = async {

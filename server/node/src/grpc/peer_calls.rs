@@ -14,7 +14,7 @@ use switchboard_api::v1::{
     self, PeerAnswer, PeerAnswers, PeerCall, PeerCalls, forwarded_answer::Answer, forwarded_call,
     peer_answer, peer_call::Call,
 };
-use switchboard_engine::NodeState;
+use switchboard_engine::internal::NodeState;
 use switchboard_raft::PeerRequest;
 use switchboard_service::budget::{BudgetShare, Charge, ClientAccount, build_reply};
 use switchboard_transport::IncomingMessages;
@@ -318,12 +318,12 @@ fn record_refused_node(
 ) -> Option<Status> {
     let caller_cluster = ClusterId::try_from(&hello.cluster_id[..]).ok()?;
     let own_if_different = peers.own_cluster.read().filter(|own| own.id != caller_cluster);
+    let summary = hello.summary.clone().unwrap_or_default();
     if claims_address || own_if_different.is_some() {
-        let summary = hello.summary.clone();
-        let call = RefusedCall { at: Instant::now(), claims_address, summary };
+        let call = RefusedCall { at: Instant::now(), claims_address, summary: summary.clone() };
         peers.record_refused_node(caller_cluster, hello.from_node_id, call);
     }
-    let reason = own_if_different?.explain_refusal(caller_cluster, hello.summary.as_ref());
+    let reason = own_if_different?.explain_refusal(caller_cluster, &summary);
     Some(errors::status(
         Code::FailedPrecondition,
         HandshakeError::OtherCluster.reason(),

@@ -8,7 +8,7 @@ use switchboard_api::reasons;
 use switchboard_api::v1::{
     self, ItemStatus, get_values_response, value_write::Operation, write_values_response,
 };
-use switchboard_engine::{Command, ValueKey, ValueOutcome, ValueReply};
+use switchboard_engine::internal::{Command, ValueKey, ValueOutcome, ValueReply};
 use switchboard_service::{grpc::Caller, tasks};
 use switchboard_wire as wire;
 use tokio::sync::mpsc;
@@ -257,10 +257,12 @@ pub(super) async fn answer_shard_scan(
         next_bucket: page.next_bucket,
         count: page.count,
         namespaces: namespaces.collect(),
-        listed_namespaces: page
-            .listed_namespaces
-            .map(|namespaces| v1::ListNamespacesResponse { namespaces, next_after: None }),
-        format: page.format,
+        listed_namespaces: Some(v1::ListNamespacesResponse {
+            namespaces: page.listed_namespaces,
+            next_after: None,
+        }),
+        // A cell of release 0.8.0 asks for it before it forwards a write.
+        format: values.replicas.active_format(),
     })
 }
 

@@ -4,7 +4,7 @@ use std::{io, path::Path};
 
 use serde::{Deserialize, Serialize};
 use switchboard_api::v1::ClusterEvent;
-use switchboard_engine::fs::{Files, read_whole, write_atomic};
+use switchboard_engine::internal::fs::{Files, read_whole, write_atomic};
 
 /// Maximum size of the file of events.
 const EVENTS_FILE_BYTES_MAX: usize = 16 << 20;

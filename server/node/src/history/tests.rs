@@ -1,6 +1,6 @@
 use std::{fs, time::Duration};
 
-use switchboard_engine::{ManualClock, fs::RealFiles};
+use switchboard_engine::{ManualClock, internal::fs::RealFiles};
 
 use super::*;
 

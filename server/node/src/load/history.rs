@@ -8,7 +8,7 @@ use std::{
 };
 
 use switchboard_api::{limits::SHARDS_MAX, v1};
-use switchboard_engine::KeyRouting;
+use switchboard_engine::internal::KeyRouting;
 use switchboard_raft::NodeId;
 
 use super::{

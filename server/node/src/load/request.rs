@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use smallvec::SmallVec;
 use switchboard_api::{limits::USER_BYTES_MAX, v1};
-use switchboard_engine::{KeyRouting, ValueKey, limits::NAMESPACE_BYTES_MAX};
+use switchboard_engine::internal::{KeyRouting, ValueKey, limits::NAMESPACE_BYTES_MAX};
 use switchboard_raft::shard_of;
 use switchboard_service::grpc::Caller;
 

@@ -7,7 +7,7 @@ use switchboard_api::v1::{
     self, ItemStatus, forwarded_answer::Answer, forwarded_call::Call,
     value_service_client::ValueServiceClient, write_batches_request::Batch,
 };
-use switchboard_engine::{Command, ValueKey, ValueReply};
+use switchboard_engine::internal::{Command, ValueKey, ValueReply};
 use switchboard_raft::NodeId;
 use switchboard_transport::IncomingMessages;
 use switchboard_wire as wire;
@@ -170,8 +170,7 @@ pub(super) async fn forward_scan(
         next_bucket: response.next_bucket,
         count: response.count,
         namespaces: namespaces.collect(),
-        listed_namespaces: response.listed_namespaces.map(|listed| listed.namespaces),
-        format: response.format,
+        listed_namespaces: response.listed_namespaces.unwrap_or_default().namespaces,
     })
 }
 

@@ -9,7 +9,7 @@ use futures::{
     future::BoxFuture,
     stream::{self, BoxStream},
 };
-use switchboard_engine::{ShardRange, ValueKey, limits::VALUE_PAGE_MAX};
+use switchboard_engine::internal::{ShardRange, ValueKey, limits::VALUE_PAGE_MAX};
 use switchboard_raft::{Group, shard_of};
 
 use super::{
@@ -34,7 +34,7 @@ const SCAN_SHARDS_IN_FLIGHT_MAX: usize = 4;
 impl NodeValues {
     /// The shards that can have values under a prefix.
     pub fn shards_of_prefix(&self, prefix: &ValueKey) -> ValueResult<Range<u32>> {
-        self.check_format_supports_values()?;
+        self.replicas.check_serving()?;
         let count = self.replicas.shard_count().ok_or_else(errors::not_initialized)?;
         let (user, ..) = prefix.parts();
         let of_user = shard_of(user, count);
@@ -89,8 +89,7 @@ impl NodeValues {
         let mut parts = self.scan_each_shard(scan)?;
         let mut namespaces = Vec::new();
         while let Some(part) = parts.next().await {
-            let too_old = || errors::leader_too_old("listing namespaces");
-            namespaces.extend(part?.listed_namespaces.ok_or_else(too_old)?);
+            namespaces.extend(part?.listed_namespaces);
             namespaces.sort_by(|one, other| one.len().cmp(&other.len()).then(one.cmp(other)));
             namespaces.dedup();
             namespaces.truncate(VALUE_PAGE_MAX);
@@ -186,7 +185,7 @@ impl NodeValues {
     ) -> ValueResult<ShardPage> {
         let is_splitting = self.replicas.active_split().is_some();
         let can_write = !self.replicas.is_disk_almost_full();
-        let mut page = ShardPage { format: self.replicas.active_format(), ..Default::default() };
+        let mut page = ShardPage::default();
         let shard = scan.shard;
         let routing = self.key_placement().routing;
         let read = move |group: &Group, range: ShardRange| -> ValueResult<_> {
@@ -197,7 +196,7 @@ impl NodeValues {
             let replica =
                 ScannedReplica { shard: group.shard(), range, routing, now_ms, is_splitting };
             if scan.lists_namespaces {
-                page.listed_namespaces = Some(replica.list_namespaces(&scan)?);
+                page.listed_namespaces = replica.list_namespaces(&scan)?;
                 return Ok((page, None));
             }
             replica.count(&scan, &mut page)?;

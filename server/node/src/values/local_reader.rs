@@ -2,7 +2,10 @@
 
 use std::{sync::Arc, time::Instant};
 
-use switchboard_engine::{ShardRange, Value, ValueKey, ValueKind, planted::PlantedBug};
+use switchboard_engine::{
+    Value, ValueKind,
+    internal::{ShardRange, ValueKey, planted::PlantedBug},
+};
 use switchboard_raft::{Group, shard_of};
 
 use super::{

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use switchboard_api::alarm;
 use switchboard_engine::{
-    Command, FormatFeature, GroupId, META_GROUP, ShardRange, ValueKey, ValueOutcome, ValueReply,
+    GroupId,
+    internal::{Command, META_GROUP, ShardRange, ValueKey, ValueOutcome, ValueReply},
 };
 use switchboard_raft::shard_of;
 
@@ -72,7 +73,6 @@ impl ValueMemory {
     pub(super) fn limiter(&self) -> impl Fn(&mut Command) {
         let allowance = self.allowance();
         let shards = self.replicas.shard_table();
-        let counts_compactly = self.replicas.supports(FormatFeature::CompactValues);
         move |command| {
             let count = (shards.len() as u32).max(1);
             let shard = self.replicas.route_command(command).map(|key| shard_of(key, count));
@@ -86,7 +86,7 @@ impl ValueMemory {
             };
             for write in writes {
                 write.memory_bytes_max = bytes_max;
-                write.counts_compactly = counts_compactly;
+                write.counts_compactly = true;
             }
         }
     }

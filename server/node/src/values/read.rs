@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::future::join_all;
-use switchboard_engine::{Value, ValueInfo, ValueKey, ValueKind};
+use switchboard_engine::{Value, ValueInfo, ValueKind, internal::ValueKey};
 use switchboard_raft::{Consistency, Group, NodeId};
 use switchboard_service::{budget::reserve_reply, grpc::Patience};
 
@@ -95,8 +95,8 @@ impl NodeValues {
         selection: &'a DataSelection,
     ) -> PendingResults<'a, Option<ValueView>> {
         Box::pin(async move {
-            if let Err(error) = self.check_format_supports_values() {
-                return vec![Err(error); keys.len()];
+            if let Err(error) = self.replicas.check_serving() {
+                return vec![Err(error.into()); keys.len()];
             }
             let started_at = Instant::now();
             let call = ReadCall { values: self, selection };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use switchboard_engine::{Command, ValueBatch, WriteValue, limits::SHARDS_MAX};
+use switchboard_engine::internal::{Command, ValueBatch, WriteValue, limits::SHARDS_MAX};
 use switchboard_raft::shard_of;
 
 use super::NodeValues;

@@ -2,8 +2,11 @@
 
 use bytes::Bytes;
 use switchboard_engine::{
-    KeyRouting, Shard, ShardRange, ValueInfo, ValueKey,
-    limits::{VALUE_BUCKETS, VALUE_PAGE_MAX},
+    ValueInfo,
+    internal::{
+        KeyRouting, Shard, ShardRange, ValueKey,
+        limits::{VALUE_BUCKETS, VALUE_PAGE_MAX},
+    },
 };
 
 use super::{

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use switchboard_api::v1::{
     self, forwarded_answer::Answer, forwarded_call::Call, run_steps_response::Stop,
 };
-use switchboard_engine::{FormatFeature, KeyRouting, MetaState, steps::OriginId};
+use switchboard_engine::internal::{FormatFeature, KeyRouting, MetaState, steps::OriginId};
 use switchboard_raft::{
     Group, NodeId,
     executor::{StepAnswer, StepBatch, StepRefusal, StepRequest, StepStop, StepTickets},
@@ -44,8 +44,6 @@ const SPLIT_LOSS_PERIOD: Duration = Duration::from_secs(24 * 3_600);
 pub struct KeyPlacement {
     pub shards: u32,
     pub routing: KeyRouting,
-    /// False until `cluster upgrade`.
-    pub has_executors: bool,
     /// True if a step on keys that [can be joined](Self::can_join) writes atomically or not at all.
     pub has_large_steps: bool,
 }
@@ -55,7 +53,6 @@ impl KeyPlacement {
         Self {
             shards: meta.shards(),
             routing: meta.key_routing(),
-            has_executors: meta.supports(FormatFeature::Steps),
             has_large_steps: meta.supports(FormatFeature::LargeSteps),
         }
     }
@@ -72,7 +69,7 @@ impl KeyPlacement {
     /// True if one step can use all these keys. With several shards, the answer does not depend on
     /// their number.
     pub fn can_join<'a>(self, keys: impl IntoIterator<Item = &'a [u8]>) -> bool {
-        if self.has_executors && self.shards == 1 {
+        if self.shards == 1 {
             return true;
         }
         let mut tags = keys.into_iter().map(|key| self.routing.of_key(key));
@@ -298,13 +295,9 @@ impl StepRouter {
         if !group.is_leader() {
             return Err(errors::no_leader(self.shard_of(&request.routing_key)));
         }
+        self.replicas.check_serving()?;
         let placement = self.replicas.read_meta(KeyPlacement::of);
-        // After the refusal below, the sender would run a transaction in parts.
-        if !placement.has_executors && !self.replicas.is_cell() {
-            return Err(errors::not_yet("this node has not heard of the cluster's format yet"));
-        }
-        let decoder = if placement.has_executors { self.decoder.get() } else { None };
-        let decode = *decoder.ok_or_else(errors::unknown_peer_call)?;
+        let decode = *self.decoder.get().ok_or_else(errors::unknown_peer_call)?;
         let steps = decode_steps(decode, request.steps, placement).await?;
         steps.limit_replies(&self.forwarded_steps, request.reply_bytes_max);
         if request.leader_publishes {

@@ -7,7 +7,7 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use switchboard_engine::{Command, UpdateTurn, UpdateTurns, ValueKey};
+use switchboard_engine::internal::{Command, UpdateTurn, UpdateTurns, ValueKey};
 use tokio::time::{Instant, sleep_until, timeout};
 
 /// How long the leader keeps the turn of an update that has had no conflict.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use switchboard_engine::{
-    Fields, Value, ValueChange, ValueInfo, ValueKey, ValueKind, ValueLimitError,
+    Fields, Value, ValueChange, ValueInfo, ValueKind, ValueLimitError, internal::ValueKey,
 };
 
 /// Which data of a value a read returns.
@@ -142,10 +142,8 @@ pub struct ShardPage {
     /// The number of all values with the user and the namespace of the prefix.
     pub count: u64,
     pub namespaces: Vec<NamespaceTotals>,
-    /// The answer to [`ShardScan::lists_namespaces`]. `None` from a leader of release 0.4.0.
-    pub listed_namespaces: Option<Vec<Bytes>>,
-    /// The active format of the shard's cell. 0 if that cell is older than format 6.
-    pub format: u32,
+    /// The answer to [`ShardScan::lists_namespaces`].
+    pub listed_namespaces: Vec<Bytes>,
 }
 
 /// One page of namespaces, ordered by their length and then by their bytes.

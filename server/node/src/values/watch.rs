@@ -3,11 +3,14 @@
 //! Each watch of values has a stream of its own, because it may skip no change. On a shared stream,
 //! a slow watch would delay the others.
 
-use std::future::ready;
+use std::{future::ready, sync::Arc};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, future::BoxFuture, stream::BoxStream};
-use switchboard_engine::{ChangeQueueOptions, SharedChangeLimit, ValueChange, ValueKey};
+use switchboard_engine::{
+    ValueChange,
+    internal::{ChangeQueueOptions, SharedChangeLimit, ValueKey},
+};
 use switchboard_raft::Group;
 use switchboard_service::grpc::Caller;
 use switchboard_transport::IncomingMessages;
@@ -19,7 +22,7 @@ use super::{
     forwarding::forward_watch,
     view::{ChangedValue, ListedValue, WatchFilter},
 };
-use crate::cluster::watches::ShardWatch;
+use crate::{cluster::watches::ShardWatch, responses::StreamSender};
 
 /// The estimated memory that a watch of values needs for each shard.
 const WATCHED_SHARD_BYTES: u64 = 2 << 10;
@@ -79,12 +82,13 @@ impl ValueWatchRequest {
 
 impl ShardWatch for ValueWatchRequest {
     type Event = Option<ChangedValue>;
+    type Response = Self::Event;
 
     fn shards_mut(&mut self) -> &mut Vec<u32> {
         &mut self.shards
     }
 
-    fn follow_replica(&self, replica: &Group) -> Result<BoxStream<'static, Self::Event>, Status> {
+    fn follow_replica(&self, replica: &Arc<Group>) -> BoxStream<'static, Self::Event> {
         let wants_only_removals = matches!(self.filter, WatchFilter::Removals);
         let mut options = ChangeQueueOptions::default();
         options.wants_only_removals = wants_only_removals;
@@ -98,10 +102,22 @@ impl ShardWatch for ValueWatchRequest {
                 value: ListedValue::new(&info, u64::MAX),
             })
         });
-        Ok(events.boxed())
+        events.boxed()
     }
 
     async fn follow_node(self, node: Channel) -> Result<IncomingMessages<Self::Event>, Status> {
         forward_watch(node, self.filter, self.shards).await
+    }
+
+    async fn pass_on(
+        self,
+        mut events: BoxStream<'static, Self::Event>,
+        responses: &StreamSender<Self::Response>,
+    ) {
+        while let Some(event) = events.next().await {
+            if responses.send(Ok(event)).await.is_err() {
+                return;
+            }
+        }
     }
 }

@@ -9,8 +9,10 @@ use std::{
 use bytes::Bytes;
 use switchboard_api::limits::ITEMS_PER_BATCH_MAX;
 use switchboard_engine::{
-    Command, Expiry, Reply, ValueBatch, ValueKey, ValueOperation, ValueOutcome, ValueReply,
-    WriteValue,
+    Expiry,
+    internal::{
+        Command, Reply, ValueBatch, ValueKey, ValueOperation, ValueOutcome, ValueReply, WriteValue,
+    },
 };
 use switchboard_raft::{NodeId, shard_of};
 use switchboard_service::grpc::Patience;
@@ -18,7 +20,6 @@ use switchboard_service::grpc::Patience;
 use super::{
     NodeValues, PendingResults,
     error::{ValueCallError, ValueResult},
-    formats::find_needed_feature,
     forwarding::forward_writes,
     traffic::AnsweredCalls,
 };
@@ -102,10 +103,7 @@ impl NodeValues {
         self: &Arc<Self>,
         writes: Vec<WriteValue>,
     ) -> ValueResult<Vec<ValueResult<ValueReply>>> {
-        self.check_format_supports_values()?;
-        if writes.iter().any(|write| find_needed_feature(write).is_some()) {
-            Box::pin(self.check_format_supports_writes(&writes)).await?;
-        }
+        self.replicas.check_serving()?;
         let Some(first) = writes.first() else { return Ok(Vec::new()) };
         let count = writes.len();
         if !self.are_in_one_shard(writes.iter().map(|write| &write.key)) {
@@ -124,8 +122,7 @@ impl NodeValues {
 
     /// Makes all writes of `batch` or none. They must have one routing key.
     pub async fn write_batch(&self, batch: ValueBatch) -> ValueResult<ValueReply> {
-        self.check_format_supports_batches()?;
-        Box::pin(self.check_format_supports_writes(&batch.writes)).await?;
+        self.replicas.check_serving()?;
         let mut results = self.write_once(vec![Command::WriteBatch(batch)]).await;
         results.pop().unwrap_or(Err(ValueCallError::OutcomeUnknown))
     }
@@ -185,8 +182,6 @@ impl NodeValues {
         let turns = Vec::from_iter(turns);
         let set_memory_limit = self.memory.limiter();
         let prepare = |mut command: Command| {
-            // The caller may be in a cell with a newer format.
-            self.check_format_supports(&command)?;
             set_memory_limit(&mut command);
             Ok(command)
         };

@@ -8,7 +8,7 @@ use std::{
 
 use parking_lot::Mutex;
 use switchboard_api::limits::ITEMS_PER_BATCH_MAX;
-use switchboard_engine::{Command, ValueReply, WriteValue};
+use switchboard_engine::internal::{Command, ValueReply, WriteValue};
 use tokio::{runtime, sync::oneshot};
 
 use super::{NodeValues, error::ValueResult, write::data_len};

@@ -5,8 +5,9 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use switchboard_api::text_id::derive_message_id;
 use switchboard_engine::{
-    ALL_DEVICES, AccessPolicy, DeviceId,
+    ALL_DEVICES, DeviceId,
     directory::{Devices, SenderRule},
+    internal::AccessPolicy,
 };
 use uuid::Uuid;
 
@@ -31,6 +32,7 @@ pub(crate) enum PipeCommand {
 pub(crate) struct PipeLogin {
     pub(crate) device: DeviceId,
     pub(crate) is_shared: bool,
+    pub(crate) earlier_tab: Option<u16>,
     pub(crate) issued_at: SystemTime,
     pub(crate) push_token: Option<String>,
     pub(crate) wants_receipts: bool,
@@ -106,9 +108,15 @@ impl PipeLogin {
         if is_shared && device.device != DEFAULT_DEVICE {
             return Err("invalid `device`: a shared connection stands for device 1".to_owned());
         }
+        let earlier_tab: Option<u64> = fields.optional("resume")?;
+        if earlier_tab.is_some() && !is_shared {
+            return Err("unexpected field `resume`: only a shared connection has a tab".to_owned());
+        }
         Ok(Self {
             device,
             is_shared,
+            // A page chooses this number. One that no tab can have is an unknown tab.
+            earlier_tab: earlier_tab.and_then(|number| u16::try_from(number).ok()),
             issued_at: fields.required("issued_at_ms")?,
             push_token: fields.optional("push_token")?,
             wants_receipts: fields.optional("receipts")?.unwrap_or(false),
@@ -123,7 +131,7 @@ impl PipeMessage {
         let to = Devices::from(read_device(fields, "to", "to_device", ALL_DEVICES)?);
         let number = match Uuid::try_parse(&text) {
             Ok(uuid) => uuid.as_u128(),
-            Err(_) => u128::from_be_bytes(derive_message_id(&text, Some(to.user()))),
+            Err(_) => u128::from_be_bytes(derive_message_id(&text, to.user())),
         };
         let as_given = fields.copy_value("id").ok_or("missing `id`")?;
         let id = PipeMessageId { number, as_given };

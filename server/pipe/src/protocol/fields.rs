@@ -16,7 +16,7 @@ use serde::{
 };
 use serde_json::value::RawValue;
 use switchboard_api::text_id;
-use switchboard_engine::{AccessPolicy, directory::SenderRule};
+use switchboard_engine::{directory::SenderRule, internal::AccessPolicy};
 
 use crate::limits::{FIELDS_MAX, REPEATED_BYTES_MAX};
 

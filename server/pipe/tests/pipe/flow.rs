@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use futures::executor::block_on;
 use serde_json::{Value, json};
-use switchboard_engine::{DeviceId, Enqueue, MessageKind};
+use switchboard_engine::{
+    DeviceId, MessageKind,
+    internal::{Enqueue, StoreCommands as _},
+};
 use switchboard_pipe::{PipeError, limits::WINDOW_DEFAULT};
 
 use crate::parent::{ChannelKind, TestParent, connect_line, id, send_line};

@@ -10,7 +10,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use switchboard_engine::{AsyncStore, Options, Store, fs::sim::SimFiles, log::LogOptions};
+use switchboard_engine::{AsyncStore, LogOptions, Options, Store, internal::fs::sim::SimFiles};
 use switchboard_pipe::{PipeError, PipeServer};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;

@@ -2,7 +2,10 @@
 
 use bytes::Bytes;
 use switchboard_api::v1;
-use switchboard_engine::{ValueKey, ValueKind, limits::SMALL_VALUE_BYTES_MAX};
+use switchboard_engine::{
+    ValueKind,
+    internal::{ValueKey, limits::SMALL_VALUE_BYTES_MAX},
+};
 use switchboard_node::ValueView;
 
 use crate::{
@@ -83,8 +86,6 @@ fn show_target(target: v1::LoadTarget, rights: ReadRights) -> Option<Bytes> {
     })
 }
 
-/// This is a plain read and no step, because a leader of release 0.7.0 would refuse all steps that
-/// are sent together with it.
 pub(super) fn measure_key(keyspace: &mut Keyspace<'_>, arguments: &[Bytes]) -> RespResult {
     let key = parse_usage(arguments)?;
     Ok(describe_usage(&name_key(keyspace.database, key)?, keyspace.inspect(key)?))

@@ -1,7 +1,10 @@
 //! The commands that set and read expiries.
 
 use bytes::Bytes;
-use switchboard_engine::{Expiry, ValueCondition, ValueOperation};
+use switchboard_engine::{
+    Expiry,
+    internal::{ValueCondition, ValueOperation},
+};
 use switchboard_node::ValueView;
 
 use crate::{

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use switchboard_engine::{
-    Expiry, FieldAction, Fields, ValueKind, ValueOperation, ValueOutcome, ValueReply,
+    Expiry, Fields, ValueKind,
+    internal::{FieldAction, ValueOperation, ValueOutcome, ValueReply},
 };
 use switchboard_node::{DataSelection, ValueView};
 

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use switchboard_api::limits::VALUE_BYTES_MAX;
-use switchboard_engine::ValueKey;
+use switchboard_engine::internal::ValueKey;
 use switchboard_node::{
     ShardScan, StoreNode, ValueResult,
     limits::{SLOW_CALL_TIME, SLOW_CALLS_MAX},

@@ -2,7 +2,10 @@
 
 use bytes::Bytes;
 use switchboard_api::limits::VALUE_BYTES_MAX;
-use switchboard_engine::{Expiry, FieldAction, Fields, SortedSet, ValueKind, ValueOperation};
+use switchboard_engine::{
+    Expiry, Fields, SortedSet, ValueKind,
+    internal::{FieldAction, ValueOperation},
+};
 use switchboard_node::{DataSelection, ValueView};
 
 use crate::{

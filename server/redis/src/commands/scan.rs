@@ -6,8 +6,11 @@
 
 use bytes::Bytes;
 use switchboard_engine::{
-    ValueKey, ValueKind,
-    limits::{VALUE_BUCKETS, VALUE_PAGE_MAX},
+    ValueKind,
+    internal::{
+        ValueKey,
+        limits::{VALUE_BUCKETS, VALUE_PAGE_MAX},
+    },
 };
 use switchboard_node::{
     EventKind, ListedValue, NewEvent, ShardScan, StoreNode, key_in_scope, limits::SCAN_THREADS_MAX,

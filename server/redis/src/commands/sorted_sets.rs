@@ -3,7 +3,10 @@
 use std::{collections::BTreeMap, ops::Range};
 
 use bytes::Bytes;
-use switchboard_engine::{Expiry, FieldAction, SortedSet, ValueKind, ValueOperation};
+use switchboard_engine::{
+    Expiry, SortedSet, ValueKind,
+    internal::{FieldAction, ValueOperation},
+};
 
 use super::{
     fields::check_len,

@@ -2,7 +2,10 @@
 
 use bytes::Bytes;
 use smallvec::SmallVec;
-use switchboard_engine::{Expiry, ValueCondition, ValueKind, ValueOperation, ValueOutcome};
+use switchboard_engine::{
+    Expiry, ValueKind,
+    internal::{ValueCondition, ValueOperation, ValueOutcome},
+};
 
 use super::{
     expiries::TimeUnit,

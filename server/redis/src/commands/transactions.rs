@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use switchboard_engine::{ValueKey, steps::NOT_ABSENT};
+use switchboard_engine::internal::{ValueKey, steps::NOT_ABSENT};
 use switchboard_node::DataSelection;
 use switchboard_process::budget::Charge;
 
@@ -87,6 +87,7 @@ async fn add_stamps(
             "ERR a connection can watch at most {RESP_WATCHED_KEYS_MAX} keys"
         )));
     }
+    server.hold_during_rise().await?;
     let values = &server.store.values;
     let placement = values.key_placement();
     if !placement.can_join(stamps.keys().take(1).chain(&keys).map(ValueKey::key)) {
@@ -98,7 +99,7 @@ async fn add_stamps(
             values.get_values(keys, &DataSelection::Nothing).await.into_iter().zip(keys)
         {
             let mut stamp = ValueStamp::of(value?.as_ref());
-            if stamp.version == 0 && placement.has_executors {
+            if stamp.version == 0 {
                 stamp.absence_mark = mark_absence(server, database, key).await;
             }
             stamps.insert(key.clone(), stamp);

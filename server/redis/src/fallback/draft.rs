@@ -1,13 +1,16 @@
 //! Runs a step on a copy of one value, the *draft*, and commits what it has changed.
 //!
-//! The commit requires the version that was read. So it needs no executor, and nothing beyond format 6.
+//! The commit requires the version that was read. So it needs no executor.
 
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use switchboard_engine::{
-    Expiry, FieldAction, Fields, SortedSet, ValueBatch, ValueCondition, ValueDraft, ValueKey,
-    ValueOperation, ValueOutcome, ValueReply, WriteValue,
+    Expiry, Fields, SortedSet,
+    internal::{
+        FieldAction, ValueBatch, ValueCondition, ValueDraft, ValueKey, ValueOperation,
+        ValueOutcome, ValueReply, WriteValue,
+    },
 };
 use switchboard_node::{DataSelection, KeyPlacement, NodeValues, StoreNode, ValueView, data_len};
 use tokio::time::Instant;
@@ -60,9 +63,7 @@ async fn run_on_thread(
 }
 
 fn refuse_second_key(placement: KeyPlacement, step: &RespStep, second: &ValueKey) -> RespError {
-    if !placement.has_executors
-        || !placement.can_join(step.keys().chain([step.first_key(), second.key()]))
-    {
+    if !placement.can_join(step.keys().chain([step.first_key(), second.key()])) {
         return refuse_several_keys(placement);
     }
     refuse_large_step(placement)

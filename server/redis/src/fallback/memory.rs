@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use switchboard_engine::{Fields, ValueKey, ValueKind};
+use switchboard_engine::{Fields, ValueKind, internal::ValueKey};
 use switchboard_node::{DataSelection, NodeValues, ValueView};
 
 use crate::{

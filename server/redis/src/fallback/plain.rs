@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use switchboard_engine::{ValueKey, ValueReply, WriteValue};
+use switchboard_engine::internal::{ValueKey, ValueReply, WriteValue};
 use switchboard_node::{DataSelection, ValueCallError, ValueView, data_len};
 
 use crate::{

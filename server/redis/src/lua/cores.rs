@@ -16,7 +16,7 @@ use std::{
 use futures::executor::block_on;
 use parking_lot::{FairMutex, FairMutexGuard};
 use switchboard_allocator::Allocator;
-use switchboard_engine::MachineMemory;
+use switchboard_engine::internal::MachineMemory;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::limits::MAX_SCRIPT_MEMORY_BYTES;

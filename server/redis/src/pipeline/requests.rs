@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::FutureExt as _;
-use switchboard_engine::limits::SHARDS_MAX;
+use switchboard_engine::internal::limits::SHARDS_MAX;
 use switchboard_node::{KeyPlacement, NodeValues, PendingSteps};
 use switchboard_raft::executor::{StepStop, StepTickets};
 use tokio::time::Instant;
@@ -29,7 +29,7 @@ use crate::{
 const RESP_REQUESTS_IN_FLIGHT_MAX: usize = 32;
 /// Maximum age at which a step is repeated. Later, its stored reply may have expired.
 const RESP_REPEAT_AGE_MAX: Duration =
-    Duration::from_millis(switchboard_engine::limits::VALUE_REPLY_LIFE_MS / 2);
+    Duration::from_millis(switchboard_engine::internal::limits::VALUE_REPLY_LIFE_MS / 2);
 
 /// Steps of one shard that will have consecutive tickets.
 struct RequestDraft {

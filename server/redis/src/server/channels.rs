@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use switchboard_api::v1::{CountSubscriptionsRequest, count_subscriptions_request::Kind};
-use switchboard_engine::{
+use switchboard_engine::internal::{
     budget::{BackgroundBudget, WatcherLag},
     limits::WATCH_LAG_BYTES,
 };

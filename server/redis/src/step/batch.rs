@@ -9,8 +9,11 @@ use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use switchboard_engine::{
-    KeyRouting, SortedSet, ValueKey, ValueKind, ValueReply, WriteValue,
-    steps::{PendingEffects, StepHalt, StepValues},
+    SortedSet, ValueKind,
+    internal::{
+        KeyRouting, ValueKey, ValueReply, WriteValue,
+        steps::{PendingEffects, StepHalt, StepValues},
+    },
 };
 use switchboard_node::{
     ClientNews, ClientSteps, DataSelection, KeyPlacement, PendingReceivers, StepCounts,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use switchboard_engine::{
+use switchboard_engine::internal::{
     ValueKey,
     codec::{ByteReader, put_varint},
 };

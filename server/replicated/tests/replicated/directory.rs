@@ -4,9 +4,11 @@
 mod acks_up_to;
 mod devices;
 mod faults;
+mod mailboxes;
 mod messages;
 mod pipe;
 mod refusals;
+mod resumed_tabs;
 mod sessions;
 mod tabs;
 mod watches;
@@ -15,7 +17,7 @@ use std::time::{Duration, SystemTime};
 
 use futures::FutureExt as _;
 use switchboard_api::v1::ItemStatus;
-use switchboard_engine::{Durability, Options, Store, limits::REVOCATIONS_MAX};
+use switchboard_engine::{Durability, Options, Store, internal::limits::REVOCATIONS_MAX};
 use switchboard_harness::TIMEOUT;
 use switchboard_replicated::{
     Directory, ReplicatedStore,
@@ -95,6 +97,7 @@ async fn run_suite(directories: [Directory; 3]) -> Setup {
         messages::check_expiry_in_a_fetched_page(&setup).boxed_local(),
         messages::check_sends_beside_reconnects(&setup).boxed_local(),
         devices::check_message_for_one_device(&setup).boxed_local(),
+        devices::check_user_who_has_only_the_app(&setup).boxed_local(),
         devices::check_list(&setup).boxed_local(),
         devices::check_removal(&setup).boxed_local(),
         sessions::check_newest_connection_wins(&setup).boxed_local(),
@@ -108,9 +111,15 @@ async fn run_suite(directories: [Directory; 3]) -> Setup {
         tabs::check_tab_sends_as_device_1(&setup).boxed_local(),
         tabs::check_tabs_are_revoked_together(&setup).boxed_local(),
         tabs::check_oldest_tab_makes_room(&setup).boxed_local(),
-        tabs::check_tabs_leave_nothing_behind(&setup).boxed_local(),
+        tabs::check_ended_tabs_are_not_listed(&setup).boxed_local(),
         tabs::check_stalled_tab_ends(&setup).boxed_local(),
-        acks_up_to::check_only_own_seqs_are_accepted(&setup).boxed_local(),
+        resumed_tabs::check_slow_browser_misses_nothing_beside_a_fast_one(&setup).boxed_local(),
+        resumed_tabs::check_resuming_replaces_an_open_connection(&setup).boxed_local(),
+        resumed_tabs::check_tab_outlives_its_gateway(&setup).boxed_local(),
+        resumed_tabs::check_unknown_tab_gives_a_new_one(&setup).boxed_local(),
+        resumed_tabs::check_revoked_tab_is_not_resumed(&setup).boxed_local(),
+        acks_up_to::check_only_own_seqs_remove_messages(&setup).boxed_local(),
+        acks_up_to::check_acks_that_are_owed_from_before_a_reconnect(&setup).boxed_local(),
         watches::check_empty_watch(&setup).boxed_local(),
         watches::check_changed_users(&setup).boxed_local(),
         watches::check_more_watches_than_a_connection_has_streams(&setup).boxed_local(),
@@ -131,6 +140,8 @@ async fn run_suite(directories: [Directory; 3]) -> Setup {
 async fn run_whole_suite(directories: [Directory; 3]) {
     let setup = run_suite(directories).await;
     acks_up_to::check_ack_at_connecting(&setup).await;
+    mailboxes::check_peek(&setup).await;
+    mailboxes::check_purge(&setup).await;
     messages::check_stalled_readers_lose_only_their_pages(&setup).await;
 }
 

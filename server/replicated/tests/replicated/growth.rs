@@ -5,8 +5,8 @@ use std::{fs, path::PathBuf, sync::Arc, time::Duration};
 use futures::future::join_all;
 use switchboard_api::v1;
 use switchboard_engine::{
-    Clock as _, DeviceId, Durability, Enqueue, ManualClock, MessageKind, Options, Store,
-    SystemClock, limits::VALUE_BYTES_MAX, log::WriterMode,
+    Clock as _, DeviceId, Durability, ManualClock, MessageKind, Options, Store, SystemClock,
+    internal::{Enqueue, limits::VALUE_BYTES_MAX, log::WriterMode},
 };
 use switchboard_replicated::{ClusterError, ClusterOptions, ReplicatedStore};
 

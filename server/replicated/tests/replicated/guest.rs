@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, process::Command, thread};
 
 use futures::FutureExt as _;
-use switchboard_engine::{fs::RealFiles, log::Log};
+use switchboard_engine::internal::{fs::RealFiles, log::Log};
 use switchboard_harness::TIMEOUT;
 use switchboard_replicated::{ClusterError, ReplicatedStore, ValueError};
 use tokio::{

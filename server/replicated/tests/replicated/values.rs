@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use switchboard_admin::{ServerOptions, start_node};
-use switchboard_engine::Formats;
+use switchboard_engine::internal::Formats;
 use switchboard_replicated::{
     AsyncValues, Batch, ClusterOptions, ReplicatedStore, ValueChange, ValueError,
 };
@@ -94,7 +94,7 @@ async fn the_memory_limit_counts_a_value_with_about_80_bytes_beyond_its_own() {
 }
 
 #[tokio::test]
-async fn a_cluster_in_the_format_of_an_earlier_release_refuses_only_batches() {
+async fn a_cluster_in_a_format_without_batches_rises_at_its_start() {
     let copies = Copies::new(1);
     let mut options = ServerOptions::new(&copies.dir(1), 1, copies.peers[0].1);
     options.single = true;
@@ -103,8 +103,7 @@ async fn a_cluster_in_the_format_of_an_earlier_release_refuses_only_batches() {
     start_node(options, listener).await.unwrap().close().await.unwrap();
     let [store] = copies.start([1]).await;
     store.put("k", "v", None).await.unwrap();
-    let error = store.apply(Batch::new().delete("k")).await.unwrap_err();
-    assert!(error.to_string().contains("switchboard cluster upgrade"), "{error}");
-    assert_eq!(read(&store, "k").await.as_deref(), Some("v"));
+    store.apply(Batch::new().delete("k")).await.unwrap();
+    assert_eq!(read(&store, "k").await, None);
     store.close().await.unwrap();
 }

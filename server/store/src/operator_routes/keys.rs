@@ -11,7 +11,8 @@ use serde_json::{Map, Value, json};
 use switchboard_admin::{Admin, errors};
 use switchboard_api::{v1::ValueRef, validate};
 use switchboard_engine::{
-    Expiry, Fields, SortedSet, ValueKey, ValueKind, ValueOperation, WriteValue,
+    Expiry, Fields, SortedSet, ValueKind,
+    internal::{ValueKey, ValueOperation, WriteValue},
 };
 use switchboard_http::{
     ApiRequest, ApiResult, ProblemDetails, insert_bytes, required_bytes, text_or_base64,

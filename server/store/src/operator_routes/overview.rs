@@ -10,7 +10,7 @@ use switchboard_admin::{
     view::{NodeView, ProcessView, ShardView, find_problems},
 };
 use switchboard_api::v1::{self, deepest_mailboxes_response::Mailbox};
-use switchboard_engine::NodeInfo;
+use switchboard_engine::internal::NodeInfo;
 use switchboard_http::{ApiRequest, ApiResult, insert_user};
 use switchboard_node::{EventKind, Scope};
 use switchboard_raft::NodeId;

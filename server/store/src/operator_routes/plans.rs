@@ -19,7 +19,7 @@ use switchboard_api::reasons;
 use switchboard_api::v1::{
     self, ApplyPlanRequest, BeginSplitRequest, change_placement_request::Change,
 };
-use switchboard_engine::ReplicaMove;
+use switchboard_engine::internal::ReplicaMove;
 use switchboard_node::hex;
 use switchboard_raft::NodeId;
 use tonic::Status;

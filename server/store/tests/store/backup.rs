@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use switchboard_api::v1::{self, ItemStatus, backup_response::Content, register_request::Kind};
-use switchboard_engine::backup::{BackupWriter, Manifest, Part};
-use switchboard_engine::{LogId, Position};
+use switchboard_engine::internal::backup::{BackupWriter, Manifest, Part};
+use switchboard_engine::{LogId, internal::Position};
 use switchboard_store::{RestoreError, RestoreOptions, restore, verify};
 
 use crate::harness::{TestStore, assert_status, config, device, message, start};

@@ -6,7 +6,7 @@ use switchboard_api::v1::{
     cell_status::State,
     change_cells_request::{Change, Remove, Resume},
 };
-use switchboard_engine::{FORMAT_CELLS, FORMAT_HASH_TAGS, Formats, Position};
+use switchboard_engine::internal::Position;
 use switchboard_store::StoreConfig;
 
 use crate::{
@@ -269,28 +269,23 @@ async fn cells_that_all_have_new_addresses_are_ready_after_one_is_told_where_the
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_in_the_format_of_the_last_release_resumes_after_a_removal() {
+async fn a_backup_from_before_a_removal_resumes_after_it() {
     let dir = tempfile::tempdir().unwrap();
-    let mut a = start_without_hash_tags(dir.path(), "a").await;
+    let mut a = start(dir.path(), "a").await;
     let c = start(dir.path(), "c").await;
-    let formats = Formats { newest: FORMAT_CELLS, ..Formats::OF_THIS_BUILD };
-    let old = StoreConfig { formats, ..config(&dir.path().join("b")) };
-    let mut b = start_configured(old).await.unwrap();
+    let mut b = start(dir.path(), "b").await;
     join(&a, &b).await;
     change(&a, add("c", &c)).await.unwrap();
     move_shard(&a, 1, "b").await;
     send(&mut a, &user_in(1), 0).await;
     restore_into(&back_up(&mut b).await, &dir.path().join("new-b")).unwrap();
     b.server.shutdown().await;
-    let mut b = start(dir.path(), "b").await;
-    b.cluster.upgrade(v1::UpgradeRequest::default()).await.unwrap();
+    let b = start(dir.path(), "b").await;
     change(&b, add("a", &a)).await.unwrap();
     change(&a, remove(&["c"], false)).await.unwrap();
     stop([b, c]).await;
 
     let mut b = start(dir.path(), "new-b").await;
-    assert_refused(&b, resume("b", false), "cell b needs format 6").await;
-    b.cluster.upgrade(v1::UpgradeRequest::default()).await.unwrap();
     change(&b, resume("b", false)).await.unwrap();
     assert_eq!(fetch_message_ids(&mut b, &user_in(1)).await, [0]);
     stop([a, b]).await;
@@ -341,28 +336,4 @@ async fn a_forced_resume_overrules_no_decision_that_a_silent_cell_knows() {
     send(&mut a, &user_in(2), 0).await;
     move_shard(&a, 1, "c").await;
     stop([a, b, c]).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn no_cell_is_removed_while_another_has_the_format_of_the_last_release() {
-    let dir = tempfile::tempdir().unwrap();
-    let a = start_without_hash_tags(dir.path(), "a").await;
-    let b = start(dir.path(), "b").await;
-    let formats = Formats { newest: FORMAT_CELLS, ..Formats::OF_THIS_BUILD };
-    let old = StoreConfig { formats, ..config(&dir.path().join("old")) };
-    let old = start_configured(old).await.unwrap();
-    join(&a, &b).await;
-    change(&a, add("old", &old)).await.unwrap();
-    wait_for_owner(&a, 0, "a").await;
-    for store in [&a, &old] {
-        assert_refused(store, remove(&["b"], false), "cell old needs format 6").await;
-    }
-    assert_eq!(own_state(&b).await, State::Serving);
-    stop([a, b, old]).await;
-}
-
-/// Only such a first cell accepts cells of an older format.
-async fn start_without_hash_tags(dir: &std::path::Path, name: &str) -> TestStore {
-    let formats = Formats { newest: FORMAT_HASH_TAGS - 1, ..Formats::OF_THIS_BUILD };
-    start_configured(StoreConfig { formats, ..config(&dir.join(name)) }).await.unwrap()
 }

@@ -213,7 +213,7 @@ async fn a_restored_cell_serves_only_what_it_owns_today() {
         assert_eq!(fetch_message_ids(&mut a, user).await, expected, "{user}");
     }
     let seq = single(b.fetch(device(&arrives, 1)).await.messages).seq;
-    assert_eq!(switchboard_engine::Position::clamped(seq).generation(), generation);
+    assert_eq!(switchboard_engine::internal::Position::clamped(seq).generation(), generation);
 
     let mut lost = start(dir.path(), "lost").await;
     wait_until("the old cluster knows", async || {
@@ -233,7 +233,7 @@ async fn a_move_names_a_full_disk_and_allows_backups_and_an_abort() {
     let mut a = start(dir.path(), "a").await;
     let mut b = start_on(Arc::new(files.clone()), config(&dir.path().join("b"))).await.unwrap();
     join(&a, &b).await;
-    files.set_free_bytes(Some(switchboard_engine::log::limits::RESERVE_BYTES - 1));
+    files.set_free_bytes(Some(switchboard_engine::internal::log::limits::RESERVE_BYTES - 1));
     wait_until("the disk is almost full", async || {
         b.cluster.status(v1::StatusRequest {}).await.unwrap().into_inner().disk_almost_full
     })
@@ -322,7 +322,10 @@ async fn a_backup_from_before_the_second_cell_needs_its_address_and_never_repeat
         wait_for_owner(&a, 1, "b").await;
         send(&mut a, &user_in(0), 0).await;
         let seq = single(a.fetch(device(&user_in(0), 1)).await.messages).seq;
-        assert_eq!(u32::from(switchboard_engine::Position::clamped(seq).generation()), generation);
+        assert_eq!(
+            u32::from(switchboard_engine::internal::Position::clamped(seq).generation()),
+            generation
+        );
     }
     a.server.shutdown().await;
     b.server.shutdown().await;

@@ -7,7 +7,7 @@ use switchboard_api::v1::{
     mailbox_service_client::MailboxServiceClient, peer_service_client::PeerServiceClient,
     register_request::Kind,
 };
-use switchboard_engine::Formats;
+use switchboard_engine::internal::Formats;
 use switchboard_store::StoreConfig;
 use tempfile::TempDir;
 use tonic::{Code, transport::Channel};
@@ -73,11 +73,10 @@ impl TestStores {
 
     /// Starts a cluster of three nodes whose leaders stay: the first balancing is over, and a pause
     /// of the machine causes no election. This takes at least 5 s.
-    pub(crate) async fn start_with_steady_leaders(formats: Formats) -> Self {
+    pub(crate) async fn start_with_steady_leaders() -> Self {
         /// The leader that the balancing gives to each shard.
         const BALANCED_LEADERS: [u64; 4] = [2, 3, 1, 2];
         let nodes = Self::start_unjoined_with(|config| {
-            config.formats = formats;
             config.election_timeout_ms = 2_000;
         })
         .await;

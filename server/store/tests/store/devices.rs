@@ -11,10 +11,9 @@ use switchboard_api::{
         register_request::Kind, release_request, user_service_client::UserServiceClient,
     },
 };
-use switchboard_engine::{Formats, ManualClock};
+use switchboard_engine::ManualClock;
 use tonic::Code;
 
-use crate::cluster::TestStores;
 use crate::harness::{TestStore, device, message, single, start, start_at};
 use crate::retries::{retry_unavailable, wait_for, wait_until};
 
@@ -59,18 +58,6 @@ async fn a_message_for_one_device_reaches_no_other() {
     assert!(!reaches_new_device(&mut store, "home").await);
     assert_eq!(store.fetch(device("home", 1)).await.messages.len(), 1);
     store.server.shutdown().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_first_message_after_an_upgrade_is_applied_in_that_format_and_in_no_later_one() {
-    let new = Formats::OF_THIS_BUILD;
-    let mut nodes = TestStores::start_with_formats([new, new, Formats { newest: 8, ..new }]).await;
-    let upgrade = v1::UpgradeRequest { to_format: 8, dry_run: false };
-    retry_unavailable(async || nodes.stores[0].cluster.upgrade(upgrade).await).await;
-    // Only the formats 4 to 8 copy such a message.
-    assert!(reaches_new_device(&mut nodes.stores[0], "home").await);
-    nodes.assert_equal_replicas().await;
-    nodes.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,7 +7,9 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use parking_lot::{Condvar, Mutex};
 use switchboard_api::v1::{self, ItemStatus};
-use switchboard_engine::fs::{FileHandle, FileLock, Files, OpenMode, RealFiles, sim::SimFiles};
+use switchboard_engine::internal::fs::{
+    FileHandle, FileLock, Files, OpenMode, RealFiles, sim::SimFiles,
+};
 use switchboard_harness::is_full_run;
 use tonic::{Code, Status};
 

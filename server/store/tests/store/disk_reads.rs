@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use switchboard_api::v1::{self, ValueRef, ValueWrite, value_service_client::ValueServiceClient};
-use switchboard_engine::read_pool::READ_THREADS_MAX;
+use switchboard_engine::internal::read_pool::READ_THREADS_MAX;
 use switchboard_harness::RespClient;
 use switchboard_store::StoreConfig;
 use tokio::task::JoinSet;

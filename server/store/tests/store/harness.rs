@@ -9,7 +9,7 @@ use switchboard_api::v1::{
     gateway_service_client::GatewayServiceClient, mailbox_service_client::MailboxServiceClient,
     register_request::Kind, session_service_client::SessionServiceClient,
 };
-use switchboard_engine::{ManualClock, fs::Files};
+use switchboard_engine::{ManualClock, internal::fs::Files};
 use switchboard_harness::{ANY_PORT, RedisPort, address_of, free_address};
 use switchboard_store::{Environment, StoreConfig, StoreServer, StoreStartError};
 use tonic::{Code, Status, transport::Channel};

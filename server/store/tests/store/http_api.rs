@@ -7,7 +7,6 @@ use switchboard_api::{
     shard_of,
     v1::{self, api_key_service_client::ApiKeyServiceClient},
 };
-use switchboard_engine::Formats;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
@@ -194,17 +193,8 @@ async fn messages_with_the_same_id_reach_each_recipient() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_uuid_that_another_node_has_sent_is_a_repeat_only_for_its_recipient() {
-    send_one_uuid_through_two_nodes(Formats::OF_THIS_BUILD).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn before_format_4_a_uuid_that_another_node_has_sent_is_refused_for_another_recipient() {
-    send_one_uuid_through_two_nodes(Formats { newest: 3, ..Formats::OF_THIS_BUILD }).await;
-}
-
-async fn send_one_uuid_through_two_nodes(formats: Formats) {
     // A change of leaders can lose an answer. The send is then repeated, and reported as a repeat.
-    let nodes = TestStores::start_with_steady_leaders(formats).await;
+    let nodes = TestStores::start_with_steady_leaders().await;
     let (first, _) = create_back_end(&nodes.stores[0], &[]).await;
     let store = address(&nodes.stores[1].server, "store-http");
     let second = BackEnd { store, key: first.key.clone() };
@@ -221,13 +211,8 @@ async fn send_one_uuid_through_two_nodes(formats: Formats) {
     let neighbour = (0..).map(|n| format!("user-{n}")).find(|user| shard(user) == shard("bob"));
     let body = message(&neighbour.unwrap());
     for is_repeat in [false, true] {
-        if formats.newest == 3 {
-            let refusal = second.expect_refusal("POST", "/v1/messages", &body.to_string()).await;
-            assert_eq!(refusal, (409, "ID_IN_USE".to_owned()));
-        } else {
-            let sent = second.send(body.clone()).await.json;
-            assert_eq!((&sent["id"], &sent["duplicate"]), (&json!(UUID), &json!(is_repeat)));
-        }
+        let sent = second.send(body.clone()).await.json;
+        assert_eq!((&sent["id"], &sent["duplicate"]), (&json!(UUID), &json!(is_repeat)));
     }
     nodes.shutdown().await;
 }

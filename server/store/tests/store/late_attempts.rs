@@ -7,17 +7,13 @@ use switchboard_api::v1::{
     claim_service_client::ClaimServiceClient, register_request::Kind,
     user_service_client::UserServiceClient,
 };
-use switchboard_engine::{FORMAT_CALL_MARKS, Formats};
 use switchboard_raft::{CellChange, CellError};
-use switchboard_store::StoreConfig;
 use tonic::{Code, Request, Status};
 
 use crate::{
     cells,
     cluster::{TestStores, fetch_message_ids, send},
-    harness::{
-        TestStore, assert_error, config, device, id, message, single, start, start_configured,
-    },
+    harness::{TestStore, assert_error, device, id, message, single, start},
     repeated_calls::{claim_of_bob, made_long_ago},
     retries::{expect_refusal, retry_unavailable, wait_for, wait_until},
     values::connect,
@@ -167,7 +163,7 @@ async fn a_late_ack_of_an_operator_spares_later_messages() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_late_claim_and_a_late_transfer_have_no_effect_at_a_new_leader() {
-    let mut nodes = TestStores::start_with_steady_leaders(Formats::OF_THIS_BUILD).await;
+    let mut nodes = TestStores::start_with_steady_leaders().await;
     let client = connect(&nodes.stores[0]);
     let shard = switchboard_api::shard_of(b"bob", 4);
     let gateway = nodes.stores[0].register("one", Kind::Gateway).await;
@@ -193,7 +189,7 @@ async fn a_late_claim_and_a_late_transfer_have_no_effect_at_a_new_leader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_leader_orders_delayed_claims_by_their_calls_and_not_by_their_commits() {
-    let mut nodes = TestStores::start_with_steady_leaders(Formats::OF_THIS_BUILD).await;
+    let mut nodes = TestStores::start_with_steady_leaders().await;
     let client = connect(&nodes.stores[0]);
     let shard = switchboard_api::shard_of(b"bob", 4);
     let gateway = nodes.stores[0].register("one", Kind::Gateway).await;
@@ -356,26 +352,5 @@ async fn a_late_attempt_creates_no_second_api_key() {
     let refusal = keys.create(request).await.unwrap_err();
     assert_error(&refusal, Code::FailedPrecondition, "CREATED_BEFORE", false);
     assert_eq!(connect(&store).list_api_keys().await.unwrap().len(), 1);
-    store.server.shutdown().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn before_the_upgrade_ids_are_ignored_and_the_leader_guesses_late_claims() {
-    let dir = tempfile::tempdir().unwrap();
-    let formats = Formats { oldest: 1, newest: FORMAT_CALL_MARKS - 1 };
-    let mut store = start_configured(StoreConfig { formats, ..config(dir.path()) }).await.unwrap();
-    for number in 1..=2 {
-        store.enqueue(message("alice", "carol", number, b"hello")).await;
-        assert_eq!(erase(&store, "carol").await.messages, 1);
-        assert_eq!(store.fetch(device("carol", 1)).await.messages, []);
-    }
-    let gateway = store.register("one", Kind::Gateway).await;
-    let refusal = cancel(&store, gateway, 1).await.unwrap_err();
-    assert_error(&refusal, Code::FailedPrecondition, "FORMAT_TOO_OLD", false);
-
-    let epoch = claim(&store, || made_long_ago(claim_of_bob(gateway, 1))).await.epoch;
-    let session = v1::release_request::Item { device: Some(device("bob", 1)), epoch };
-    connect(&store).release(vec![session]).await.unwrap();
-    assert!(claim(&store, || Request::new(claim_of_bob(gateway, 1))).await.is_overtaken);
     store.server.shutdown().await;
 }

@@ -10,7 +10,7 @@ use switchboard_api::{
     rpc::{AnyMessage, Method as _, client},
     v1::{self, ItemStatus, Read, methods::SessionService, register_request::Kind},
 };
-use switchboard_sdk::{Client, ClientOptions, LocatedUser, session_calls::SessionCalls};
+use switchboard_sdk::{Client, ClientOptions, LocatedUser, internal::SessionCalls};
 use tonic::{Code, Request, client::Grpc, transport::Endpoint};
 
 use crate::{

@@ -9,7 +9,7 @@ use switchboard_api::{
         register_request::Kind,
     },
 };
-use switchboard_sdk::{Client, ClientOptions, session_calls::SessionCalls};
+use switchboard_sdk::{Client, ClientOptions, internal::SessionCalls};
 use switchboard_store::StoreConfig;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Request};
@@ -51,7 +51,7 @@ async fn a_repeated_claim_does_not_replace_its_own_connection() {
     let mut store = start(dir.path()).await;
     let gateway = store.register("one", Kind::Gateway).await;
     let (gateway_id, incarnation) = gateway;
-    let request = v1::WatchGatewayEventsRequest { gateway_id, incarnation, shards: Vec::new() };
+    let request = v1::WatchGatewayEventsRequest { gateway_id, incarnation, ..Default::default() };
     let events = GatewayEventServiceClient::new(store.channel.clone()).watch(request).await;
     let mut events = events.unwrap().into_inner();
 

@@ -2,7 +2,6 @@
 
 use futures::future::join_all;
 
-use switchboard_engine::{FORMAT_OLDEST, Formats};
 use switchboard_harness::{RespClient, free_addresses};
 
 use crate::{cluster::TestStores, harness::start, resp_steps::start_with};
@@ -175,15 +174,6 @@ async fn log_in(client: &mut RespClient, tag: usize, sessions: usize) -> String 
     });
     let lines = ["MULTI".to_owned()].into_iter().chain(commands).chain(["EXEC".to_owned()]);
     client.pipeline(lines).await.pop().unwrap()
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_is_refused_as_a_whole_in_the_format_in_which_a_cluster_is_founded() {
-    let oldest = Formats { newest: FORMAT_OLDEST, ..Formats::OF_THIS_BUILD };
-    let (_dir, store) = start_with(|config| config.formats = oldest).await;
-    let reply = log_in(&mut RespClient::connect(&store).await, 0, 2).await;
-    assert!(reply.starts_with('-') && reply.contains("cluster upgrade"), "{reply}");
-    store.server.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,7 +1,6 @@
 //! Hashes, sets and whole databases by the Redis protocol.
 
-use switchboard_api::{limits::VALUE_BYTES_MAX, v1};
-use switchboard_engine::Formats;
+use switchboard_api::v1;
 use switchboard_harness::RespClient;
 
 use crate::{
@@ -101,24 +100,6 @@ async fn one_command_names_all_sessions_and_monitors_count_them() {
     assert_eq!(client.call_with(&with_name("DEL", all())).await, "3500");
     client.expect("DBSIZE => 0").await;
     store.server.shutdown().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn before_format_6_the_commands_of_release_0_3_0_work_and_new_ones_say_why_not() {
-    let nodes = TestStores::start_with_formats([Formats { oldest: 1, newest: 5 }; 3]).await;
-    let mut client = RespClient::connect(&nodes.stores[0]).await;
-    let steps = "SET k 1 GET => nil
-                 GETEX k EX 9000 => 1
-                 GETDEL k => 1
-                 HSET k a 1 => -ERR a hash, a set
-                 SET k 1 => OK
-                 RENAME k new => -ERR a hash
-                 KEYS * => [k]
-                 FLUSHDB => -ERR a hash";
-    client.expect(steps).await;
-    let reply = client.call_with(&[b"SET", b"k", &vec![0; VALUE_BYTES_MAX]]).await;
-    assert!(reply.contains("needs storage format 6"), "{reply}");
-    nodes.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use switchboard_engine::Formats;
+use switchboard_engine::internal::Formats;
 use switchboard_harness::RespClient;
 use tempfile::TempDir;
 

@@ -7,7 +7,7 @@ use std::{
 
 use futures::future::join_all;
 use switchboard_api::v1::{self, ValueRef, ValueWrite};
-use switchboard_engine::{FORMAT_STEPS, Formats};
+use switchboard_engine::internal::replayed::FORMAT_HASH_TAGS;
 use switchboard_harness::RespClient;
 use switchboard_sdk::Client;
 use switchboard_store::{RespOrder, StoreConfig};
@@ -15,6 +15,7 @@ use tempfile::TempDir;
 
 use crate::{
     cluster::TestStores,
+    format_rise::in_format,
     harness::{TestStore, config, start_configured},
     retries::wait_until,
     values::connect,
@@ -24,8 +25,6 @@ const MOVE_ONE: &str = "EVAL \"redis.call('decr', KEYS[1]) return redis.call('in
 /// Too long for an event loop.
 const SLOW_ADD: &str = "EVAL \"local n = redis.call('get', KEYS[1]) or 0 for i = 1, 200000 do end \
                         redis.call('set', KEYS[1], n + 1) return n + 1\" 1";
-pub(crate) const BEFORE_STEPS: Formats =
-    Formats { newest: FORMAT_STEPS - 1, ..Formats::OF_THIS_BUILD };
 
 pub(crate) async fn start_with(change: impl FnOnce(&mut StoreConfig)) -> (TempDir, TestStore) {
     let dir = tempfile::tempdir().unwrap();
@@ -301,30 +300,20 @@ async fn the_first_split_says_what_it_would_break_and_needs_force() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_upgrade_turns_tags_on_only_where_no_key_would_move() {
-    for (shards, after_upgrade) in [(1, "1"), (2, "-CROSSSLOT this cluster has several shards")] {
-        let (dir, store) = start_with(|config| {
-            config.shards = shards;
-            config.formats = BEFORE_STEPS;
-        })
-        .await;
-        let keys = Vec::from_iter((0..16).map(|n| format!("{{u}}:{n}")));
-        let steps = format!(
-            "MSET {} 1 => OK
-             {SLOW_ADD} n => 1
-             MULTI => OK\nINCR n => QUEUED\nGET n => QUEUED\nINCR m => QUEUED\nEXEC => [2 2 1]
-             {MOVE_ONE} {{u}}a {{u}}b => -CROSSSLOT a step on several keys needs",
-            keys.join(" 1 ")
-        );
-        RespClient::connect(&store).await.expect_pipelined(&steps).await;
-        store.server.shutdown().await;
+async fn a_rise_turns_tags_on_only_where_no_key_would_move() {
+    for (shards, after_split) in [(1, "1"), (2, "-CROSSSLOT this cluster has several shards")] {
+        let dir = tempfile::tempdir().unwrap();
+        let config = StoreConfig { shards, ..config(dir.path()) };
+        let old = start_configured(in_format(FORMAT_HASH_TAGS - 1, config.clone())).await.unwrap();
+        old.server.shutdown().await;
 
-        let store = start_configured(StoreConfig { shards, ..config(dir.path()) }).await.unwrap();
-        let operator = connect(&store);
-        operator.upgrade(v1::UpgradeRequest::default()).await.unwrap();
-        split(&operator, 4).await;
+        let store = start_configured(config).await.unwrap();
+        let keys = Vec::from_iter((0..16).map(|n| format!("{{u}}:{n}")));
+        let steps = format!("MSET {} 1 => OK", keys.join(" 1 "));
+        RespClient::connect(&store).await.expect(&steps).await;
+        split(&connect(&store), 4).await;
         let steps =
-            format!("EXISTS {} => 16\n{MOVE_ONE} {{u}}a {{u}}b => {after_upgrade}", keys.join(" "));
+            format!("EXISTS {} => 16\n{MOVE_ONE} {{u}}a {{u}}b => {after_split}", keys.join(" "));
         RespClient::connect(&store).await.expect(&steps).await;
         store.server.shutdown().await;
     }

@@ -1,6 +1,5 @@
 //! Publications and the events of keys.
 
-use switchboard_engine::Formats;
 use switchboard_harness::RespClient;
 use tokio::io::AsyncReadExt as _;
 
@@ -9,7 +8,7 @@ use crate::{cluster::TestStores, harness::start, retries::wait_until};
 #[tokio::test(flavor = "multi_thread")]
 async fn publications_and_removals_reach_the_subscribers_of_another_node() {
     // Once a script has published, a change of leaders may close the subscribers.
-    let nodes = TestStores::start_with_steady_leaders(Formats::OF_THIS_BUILD).await;
+    let nodes = TestStores::start_with_steady_leaders().await;
     let mut writer = RespClient::connect(&nodes.stores[0]).await;
     let mut reader = RespClient::connect(&nodes.stores[1]).await;
     let steps = "CONFIG SET notify-keyspace-events E$ => -ERR CONFIG SET failed
@@ -43,7 +42,7 @@ async fn publications_and_removals_reach_the_subscribers_of_another_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_subscribers_of_all_nodes_are_counted_and_sharded_channels_stay_apart() {
     // Once a script has published, a change of leaders may close the subscribers.
-    let nodes = TestStores::start_with_steady_leaders(Formats::OF_THIS_BUILD).await;
+    let nodes = TestStores::start_with_steady_leaders().await;
     let mut subscribers = Vec::new();
     for store in &nodes.stores {
         let mut subscriber = RespClient::connect(store).await;
@@ -99,7 +98,7 @@ async fn a_subscriber_that_does_not_read_is_dropped_and_delays_nobody() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_subscriber_hears_of_every_key_of_a_large_del_and_of_a_mass_expiry() {
     const KEYS: usize = 10_000;
-    let nodes = TestStores::start_with_steady_leaders(Formats::OF_THIS_BUILD).await;
+    let nodes = TestStores::start_with_steady_leaders().await;
     let mut writer = RespClient::connect(&nodes.stores[0]).await;
     writer.expect("CONFIG SET notify-keyspace-events Egx => OK").await;
     let mut readers = Vec::new();

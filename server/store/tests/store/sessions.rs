@@ -9,7 +9,7 @@ use switchboard_api::{
         unregister_request, user_service_client::UserServiceClient,
     },
 };
-use switchboard_engine::Formats;
+use switchboard_engine::internal::Formats;
 use switchboard_store::StoreConfig;
 
 use crate::harness::{

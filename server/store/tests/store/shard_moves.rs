@@ -18,10 +18,7 @@ use switchboard_api::{
         watch_response::Change,
     },
 };
-use switchboard_engine::{
-    Formats,
-    fs::{Files, RealFiles},
-};
+use switchboard_engine::internal::fs::{Files, RealFiles};
 use switchboard_store::StoreConfig;
 use tonic::{Code, Streaming};
 
@@ -448,7 +445,7 @@ async fn a_node_with_an_almost_full_disk_gets_no_replicas() {
     let mut nodes = TestStores::start().await;
     let disk = GatedFiles::default();
     add_node_on(&mut nodes, 4, Arc::new(disk.clone())).await;
-    disk.set_free_bytes(Some(switchboard_engine::log::limits::RESERVE_BYTES / 2 + 1));
+    disk.set_free_bytes(Some(switchboard_engine::internal::log::limits::RESERVE_BYTES / 2 + 1));
     let store = &mut nodes.stores[0];
     wait_until("node 4 reports an almost full disk", async || {
         let listed = store.cluster.list_nodes(v1::ListNodesRequest {}).await.unwrap().into_inner();
@@ -688,16 +685,5 @@ async fn refuse_drain(store: &TestStore, node_ids: &[u64], reason: &str) {
 async fn a_drain_of_no_nodes_is_refused() {
     let nodes = TestStores::start().await;
     refuse_drain(&nodes.stores[1], &[], "INVALID").await;
-    nodes.shutdown().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_leader_of_the_earlier_release_counts_replicas_and_drains_one_node_at_a_time() {
-    let earlier = Formats { newest: 9, ..Formats::OF_THIS_BUILD };
-    let mut nodes = TestStores::start_with_formats([earlier; 3]).await;
-    add_node(&mut nodes, 4).await;
-    let plan = plan_moves(&mut nodes.stores[3], 3).await;
-    assert!(plan.remarks.iter().any(|remark| remark.contains("counts replicas")), "{plan:?}");
-    refuse_drain(&nodes.stores[3], &[1, 2], "RELEASE_TOO_OLD").await;
     nodes.shutdown().await;
 }

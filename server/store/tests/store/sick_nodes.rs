@@ -12,7 +12,10 @@ use switchboard_api::v1::{
     self, ItemStatus, api_key_service_client::ApiKeyServiceClient,
     value_service_client::ValueServiceClient,
 };
-use switchboard_engine::{Expiry, ValueKey, ValueOperation, WriteValue};
+use switchboard_engine::{
+    Expiry,
+    internal::{ValueKey, ValueOperation, WriteValue},
+};
 use switchboard_harness::RespClient;
 use switchboard_raft::Node;
 use switchboard_store::StoreConfig;

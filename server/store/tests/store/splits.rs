@@ -194,7 +194,7 @@ async fn a_split_names_a_full_disk_and_can_be_aborted_or_wait_for_room() {
     let files = GatedFiles::default();
     let mut store = start_on(Arc::new(files.clone()), config(dir.path())).await.unwrap();
     let client = connect(&store);
-    files.set_free_bytes(Some(switchboard_engine::log::limits::RESERVE_BYTES - 1));
+    files.set_free_bytes(Some(switchboard_engine::internal::log::limits::RESERVE_BYTES - 1));
     wait_until("the disk is almost full", async || {
         store.cluster.status(v1::StatusRequest {}).await.unwrap().into_inner().disk_almost_full
     })

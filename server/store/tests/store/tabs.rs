@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use switchboard_api::v1::{self, ItemStatus, claim_response::TabRefusal, register_request::Kind};
-use switchboard_engine::{DirectoryError, FormatFeature, Formats};
+use switchboard_engine::internal::Formats;
 use switchboard_store::StoreConfig;
 
 use crate::{
@@ -51,19 +51,42 @@ async fn a_tab_is_a_device_with_the_number_of_its_claim_and_needs_no_wake_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn before_the_upgrade_a_shared_connection_is_refused_with_that_advice() {
+async fn a_claim_resumes_the_tab_of_a_dead_gateway_and_no_other_device() {
     let dir = tempfile::tempdir().unwrap();
-    let formats = Formats { oldest: 1, newest: FormatFeature::Tabs.first_format() - 1 };
-    let mut store = start_configured(StoreConfig { formats, ..config(dir.path()) }).await.unwrap();
-    let request = claim_of_bob(store.register("one", Kind::Gateway).await, 1);
-    let refusal = (ItemStatus::Invalid, TabRefusal::ClusterUpgradeNeeded);
-    assert_eq!(claim_tab(&mut store, request, 0, 700).await, refusal);
+    let mut store = start(dir.path()).await;
+    let dead = store.register("one", Kind::Gateway).await;
+    claim_tab(&mut store, claim_of_bob(dead, 1), 0, 700).await;
+    let gateway = store.register("one", Kind::Gateway).await;
+    store.claim(gateway, device("bob", 2), 1).await;
+    store.enqueue(message("alice", "bob", 1, b"waits")).await;
+    let resumed = (ItemStatus::Ok, TabRefusal::Unspecified);
+    let gone = (ItemStatus::Invalid, TabRefusal::NotResumable);
+    let invalid = (ItemStatus::Invalid, TabRefusal::Unspecified);
+    for (connection_id, tab_number, resumed_tab_number, expected) in [
+        (2, 0, 700, resumed),
+        (2, 0, 700, resumed),
+        (3, 0, 701, gone),
+        (4, 0, 2, gone),
+        (5, 0, 1, invalid),
+        (6, 701, 700, invalid),
+    ] {
+        let mut request = claim_of_bob(gateway, connection_id);
+        request.items[0].resumed_tab_number = resumed_tab_number;
+        assert_eq!(claim_tab(&mut store, request, 0, tab_number).await, expected);
+    }
+    assert_eq!(store.fetch(device("bob", 700)).await.messages.len(), 1);
+    store.server.shutdown().await;
+}
 
+#[tokio::test(flavor = "multi_thread")]
+async fn before_the_upgrade_to_format_11_a_connection_says_that_it_is_not_resumed() {
+    let dir = tempfile::tempdir().unwrap();
+    let formats = Formats { newest: 10, ..Formats::OF_THIS_BUILD };
+    let store = start_configured(StoreConfig { formats, ..config(dir.path()) }).await.unwrap();
     let gateway = connect(&store).directory().gateway("own").await.unwrap();
-    let error = gateway.connect_shared("bob", SystemTime::now()).await.unwrap_err();
-    assert!(matches!(error, DirectoryError::Rejected { .. }), "{error}");
-    assert!(error.to_string().contains("switchboard cluster upgrade"), "{error}");
-    assert_eq!(store.locate(b"bob").await.devices, [1]);
+    let old = gateway.connect_shared("bob", SystemTime::now()).await.unwrap();
+    let new = gateway.resume_shared("bob", old.device().device, SystemTime::now()).await.unwrap();
+    assert!(!new.is_resumed() && new.device() != old.device());
     store.server.shutdown().await;
 }
 

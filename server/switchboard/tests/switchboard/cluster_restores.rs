@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 use serde_json::Value;
-use switchboard_engine::Position;
+use switchboard_engine::internal::Position;
+use switchboard_engine::internal::{FORMAT_OLDEST_SERVED, replayed::FORMAT_VALUES};
 use switchboard_harness::{TestProcess, free_addresses, parse_json, wait_until};
 
 use crate::last_copies::{read_files, salvage};
@@ -274,10 +275,12 @@ fn assert_has_contents(file: &Path, dirs: &[PathBuf]) {
     assert_eq!(count_contents(&copy), count_contents(file), "{}", file.display());
 }
 
-fn assert_serves_in_format(node: &TestProcess, format: u32) {
-    assert_eq!(ask_json(node, "cluster upgrade --dry-run")["format_before"], format);
+/// A backup in an old format rises to that of the release before, and no further.
+fn assert_serves_after_rise(node: &TestProcess, format: u32) {
+    ask(node, "value put after rise");
+    assert_eq!(ask_json(node, "cluster upgrade --dry-run")["format_before"], FORMAT_OLDEST_SERVED);
     ask(node, "shard compare");
-    if format >= switchboard_engine::FORMAT_VALUES {
+    if format >= FORMAT_VALUES {
         assert_eq!(ask(node, "value get greeting"), "hello");
     }
     ask(node, "cluster upgrade");
@@ -298,14 +301,14 @@ fn the_backups_of_every_release_restore_onto_one_node_and_as_a_cluster() {
         let cluster = RestoredDirectories::create(&file, out, 3, "--zone 1=a,2=b,3=c");
         assert_has_contents(&file, &[cluster.data(2)]);
         let nodes = cluster.start();
-        assert_serves_in_format(&nodes[0], format);
+        assert_serves_after_rise(&nodes[0], format);
         drop(nodes);
 
         let data = cluster.out.join("single");
         assert!(restore(&file, &format!("--data {}", data.display())).status.success());
         assert_has_contents(&file, std::slice::from_ref(&data));
         let node = start_single_store(&data, &[]);
-        assert_serves_in_format(&node, format);
+        assert_serves_after_rise(&node, format);
         drop(node);
         fs::remove_dir_all(&cluster.out).unwrap();
     }

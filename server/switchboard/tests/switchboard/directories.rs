@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use switchboard_engine::fs::RealFiles;
-use switchboard_engine::log::Log;
+use switchboard_engine::internal::fs::RealFiles;
+use switchboard_engine::internal::log::Log;
 use switchboard_engine::{DirectoryKind, Durability, Options, Store, StoreRestoreError};
 use switchboard_harness::{TIMEOUT, dev_args, free_addresses, wait_until};
 use switchboard_replicated::{ClusterError, ClusterOptions, ReplicatedStore};

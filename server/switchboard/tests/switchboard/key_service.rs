@@ -9,7 +9,7 @@ use switchboard_api::v1::{
     ClaimKeysRequest, DeviceKeys, DeviceList, DeviceRef, DevicesRequest, ItemStatus,
     PublishKeysRequest, RemoveDeviceRequest,
 };
-use switchboard_engine::limits::KEYS_PER_CLAIMER_MAX;
+use switchboard_engine::internal::limits::KEYS_PER_CLAIMER_MAX;
 use switchboard_harness::{TIMEOUT, wait_until};
 use switchboard_sdk::{Client, ClientOptions, Error};
 use tokio::runtime::Runtime;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque, hash_map::Entry};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::Lane;
+use crate::lane::Lane;
 
 /// Look-ups in flight for the watches of the directory, in each lane.
 const WATCH_LOOK_UPS_IN_FLIGHT_MAX: usize = 4_096;

@@ -13,16 +13,14 @@ use switchboard_api::{
 };
 use switchboard_engine::{
     DirectoryError,
-    directory::{
-        DeviceSession,
-        backend::{ChangedUsers, UserMark, WatchIndex},
-    },
+    directory::DeviceSession,
+    internal::directory_backend::{ChangedUsers, UserMark, WatchIndex},
 };
 use switchboard_transport::RequestQueue;
 use tokio::time::Instant;
 
 use super::look_up_queue::{LookUpJob, LookUpQueue};
-use crate::{Client, remote_directory::look_ups::NamedSession};
+use crate::{client::Client, remote_directory::look_ups::NamedSession};
 
 /// The pause before watched users are offered again to a node that had no room for them.
 const REFUSED_USERS_PAUSE: Duration = Duration::from_secs(5);

@@ -12,8 +12,8 @@ use super::{
     shares::{LedgerEntry, SenderLedger},
 };
 use crate::{
-    AccessPolicy, CommandStatus,
     codec::{ByteReader, DecodeError, put_bytes_with_u8_len, put_count, put_varint},
+    command::{AccessPolicy, CommandStatus},
     limits::USERS_SECTION_BYTES,
 };
 

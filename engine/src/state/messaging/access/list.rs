@@ -5,7 +5,10 @@ use std::{ops::Bound, sync::Arc};
 use bytes::Bytes;
 
 use super::{AccessTable, ByUser};
-use crate::{AccessChange, AccessMark, AccessPolicy, CommandStatus, limits::BUDGETS};
+use crate::{
+    command::{AccessChange, AccessMark, AccessPolicy, CommandStatus},
+    limits::BUDGETS,
+};
 
 const MARKS: [AccessMark; 4] =
     [AccessMark::Blocked, AccessMark::Allowed, AccessMark::Forbidden, AccessMark::Muted];

@@ -7,8 +7,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::AccessTable;
 use crate::{
-    ALL_DEVICES, DeviceId, ShardRange,
     codec::{ByteReader, DecodeError, put_count},
+    command::{ALL_DEVICES, DeviceId},
+    state::ShardRange,
     value::FieldTree,
 };
 

@@ -23,7 +23,7 @@ use parking_lot::RwLock;
 
 use super::{AccessTable, hash_other_user};
 use crate::{
-    Enqueue, MessageKind,
+    command::{Enqueue, MessageKind},
     state::{
         ApplyContext,
         messaging::{

@@ -8,7 +8,7 @@
 //! moves later slots back, so the table needs no tombstones. Different ids may have the same tag,
 //! so the caller compares the whole id.
 
-use crate::prefetch::prefetch;
+use crate::os::prefetch::prefetch;
 
 /// Number of slots of the smallest table.
 const SLOTS_MIN: usize = 64;

@@ -10,17 +10,18 @@ use smallvec::SmallVec;
 
 use super::{EnqueueChecks, ShardMailboxes};
 use crate::{
-    ALL_DEVICES, MessageKind, PRIMARY_DEVICE, Reply, SenderAccess,
-    command::{Enqueue, RecordRef},
-    format::FORMAT_MESSAGES_FOR_ONE_DEVICE,
+    command::{
+        ALL_DEVICES, CommandStatus, DeviceEnqueueReply, Enqueue, EnqueueReply, MessageKind,
+        PRIMARY_DEVICE, RecordRef, Reply,
+    },
+    format::{FORMAT_UNUSED_PRIMARY, replayed::FORMAT_MESSAGES_FOR_ONE_DEVICE},
     limits::EXPIRY_MS_MAX,
-    reply::{CommandStatus, DeviceEnqueueReply, EnqueueReply},
     state::{
-        ApplyContext,
+        ApplyContext, SenderAccess,
         messaging::{
             access::reserve_share,
             dedup::MessageIdHash,
-            device_rules::is_receiver,
+            device_rules::list_receivers,
             history::{has_history, record_loss},
             tabs,
             user_map::{DeviceWriter, UserWriter},
@@ -92,7 +93,9 @@ impl ShardMailboxes<'_> {
         self.users.read(&command.to_user, |user| {
             let mut reply = EnqueueReply::refused(CommandStatus::Duplicate);
             for device in user.devices() {
-                if ![ALL_DEVICES, device.login_number()].contains(&command.to_device) {
+                let is_addressed =
+                    [ALL_DEVICES, device.login_number()].contains(&command.to_device);
+                if !is_addressed || device.is_ended_tab() {
                     continue;
                 }
                 let session =
@@ -126,11 +129,10 @@ impl ShardMailboxes<'_> {
         let is_for_list = checks.device_list_version.is_some();
         let numbers: SmallVec<[u16; 16]> = if command.to_device == ALL_DEVICES {
             // If nothing is stored in a new record, it is removed again after the command.
-            if user.view().has_device(PRIMARY_DEVICE) {
+            if user.view().has_device(PRIMARY_DEVICE) && !user.view().skips_primary() {
                 user.device_or_insert(PRIMARY_DEVICE);
             }
-            let receivers = user.view().devices().filter(|it| is_receiver(*it, is_for_list));
-            receivers.map(|device| device.number()).collect()
+            list_receivers(user.view(), is_for_list)
         } else if user.view().has_device(command.to_device)
             && !tabs::is_tab(user.view(), command.to_device)
         {
@@ -225,10 +227,8 @@ impl ShardMailboxes<'_> {
             if has_share && mailbox.has_room(command.kind, body_len, &context.rules, context.format)
             {
                 let mut message = build_message(prev_seq, is_own.into());
-                if command.is_for_primary_alone()
-                    && context.has_format(FORMAT_MESSAGES_FOR_ONE_DEVICE)
-                {
-                    message.mark_for_primary_alone();
+                if needs_mark_for_one_device(context, command) {
+                    message.mark_for_one_device();
                 }
                 mailbox.push(message);
                 reply.seq = context.position.get();
@@ -243,5 +243,14 @@ impl ShardMailboxes<'_> {
             record_loss(device, context.format);
         }
         (reply, dropped)
+    }
+}
+
+/// True if a new device could inherit the message from its mailbox, and must not.
+fn needs_mark_for_one_device(context: &ApplyContext, command: &Enqueue) -> bool {
+    if context.has_format(FORMAT_UNUSED_PRIMARY) {
+        command.kind == MessageKind::Content && command.to_device != ALL_DEVICES
+    } else {
+        context.has_format(FORMAT_MESSAGES_FOR_ONE_DEVICE) && command.is_for_primary_alone()
     }
 }

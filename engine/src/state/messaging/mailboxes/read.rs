@@ -11,9 +11,10 @@ use smallvec::SmallVec;
 
 use super::ShardMailboxes;
 use crate::{
-    Calendar, DeviceId, MessageKind,
+    command::{DeviceId, MessageKind},
     limits::USER_BUCKETS,
     state::messaging::users::{Mailbox, QueuedMessage},
+    time::Calendar,
 };
 
 /// Totals of a device's mailbox.

@@ -12,8 +12,7 @@ use smallvec::SmallVec;
 
 use super::ShardSessions;
 use crate::{
-    ALL_DEVICES, DeviceId, PRIMARY_DEVICE, Session,
-    command::NO_PUSH_TOKEN,
+    command::{ALL_DEVICES, DeviceId, NO_PUSH_TOKEN, PRIMARY_DEVICE, Session},
     limits::USER_BUCKETS,
     state::messaging::{user_map::DeviceSessions, users::SessionRecord},
 };
@@ -79,9 +78,10 @@ impl ShardSessions<'_> {
     }
 
     /// The primary device for a tab. Any other device stands for itself.
-    pub(crate) fn find_login_device(&self, device: &DeviceId) -> DeviceId {
+    pub(crate) fn find_login_device(&self, device: &DeviceId, now_ms: u64) -> DeviceId {
         let number = self.users.read(&device.user, |user| {
-            user.device(device.device).map_or(device.device, |found| found.login_number())
+            let found = user.device(device.device).filter(|it| !it.is_expired_tab(now_ms));
+            found.map_or(device.device, |found| found.login_number())
         });
         DeviceId::new(device.user.clone(), number)
     }

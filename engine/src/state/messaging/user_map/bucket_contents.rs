@@ -18,7 +18,7 @@ use super::{
     session_index::SessionIndex,
 };
 use crate::{
-    prefetch::prefetch_bytes,
+    os::prefetch::prefetch_bytes,
     state::messaging::users::{Mailbox, UserTotals},
 };
 

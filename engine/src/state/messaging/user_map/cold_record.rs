@@ -12,7 +12,7 @@ use std::ops::Range;
 
 use crate::{
     codec::varint_len,
-    prefetch::prefetch_bytes,
+    os::prefetch::prefetch_bytes,
     state::messaging::users::{
         DeviceKeys, StoredDeviceList, UserRecord, put_bytes, put_field, put_number, take_bytes,
         take_number,
@@ -110,7 +110,7 @@ pub(super) fn pack_user(out: &mut Vec<u8>, user: &UserRecord<'_>) {
 }
 
 /// An address has the number of a block, from 1 on, and the offset in it. 0 stands for no record.
-pub(super) const COLD_ADDRESS_BITS: u32 = 38;
+pub(super) const COLD_ADDRESS_BITS: u32 = 37;
 /// A longer record has a block of its own.
 const BLOCK_BYTES: usize = 16 * 1024;
 /// The newest block doubles until it is full. It begins with at least this part of the space.
@@ -188,7 +188,7 @@ impl ColdSpace {
         put_bytes(block, record);
         self.live_bytes += bytes;
         let address = number as u64 * BLOCK_BYTES as u64 + offset as u64;
-        assert!(address >> COLD_ADDRESS_BITS == 0, "the keys of one bucket exceed 256 GiB");
+        assert!(address >> COLD_ADDRESS_BITS == 0, "the keys of one bucket exceed 128 GiB");
         address
     }
 

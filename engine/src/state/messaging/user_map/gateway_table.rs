@@ -14,7 +14,7 @@ use foldhash::fast::FixedState;
 use parking_lot::Mutex;
 
 use super::arena::{Arena, ArenaBlock};
-use crate::SessionRecord;
+use crate::state::SessionRecord;
 
 /// The bits of a session's time that its hot record holds. They last until the year 2527.
 pub(super) const LOW_TIME_BITS: u32 = 44;

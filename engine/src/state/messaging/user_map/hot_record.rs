@@ -1,12 +1,12 @@
 //! The part of a user that look-ups read: the name and the sessions, in atomic words.
 //!
 //! ```text
-//!   header   cold record 38 │ flags 2 │ devices 16 │ length of the name 8
+//!   header   cold record 37 │ flags 3 │ devices 16 │ length of the name 8
 //!   name     padded with zeros to whole words
 //!   device   low bits of the session's time 44 │ flags 4 │ number 16      ┐
 //!            flags 2 │ mailbox 30 │ gateway number 32, or 0 if offline    │ for each device,
 //!            epoch; without a session, the time last seen                 │ ascending by number
-//!            connection id                                                ┘
+//!            connection id; without a session, the expiry of a tab or 0   ┘
 //! ```
 //! The flags repeat facts of the cold record, so that most commands need not read it.
 
@@ -17,7 +17,7 @@ use super::{
     gateway_table::{GatewayTable, LOW_TIME_BITS},
     hashed_name::partial_word,
 };
-use crate::{PRIMARY_DEVICE, SessionRecord};
+use crate::{command::PRIMARY_DEVICE, state::SessionRecord};
 
 const DEVICE_WORDS: usize = 4;
 
@@ -70,7 +70,8 @@ impl<'a> HotRecord<'a> {
     const DEVICES: BitField = BitField { word: 0, shift: 8, bits: 16 };
     pub(super) const HAS_LIST: BitField = BitField { word: 0, shift: 24, bits: 1 };
     pub(super) const IS_PRIMARY_UNLISTED: BitField = BitField { word: 0, shift: 25, bits: 1 };
-    pub(super) const COLD: BitField = BitField { word: 0, shift: 26, bits: COLD_ADDRESS_BITS };
+    pub(super) const IS_PRIMARY_UNUSED: BitField = BitField { word: 0, shift: 26, bits: 1 };
+    pub(super) const COLD: BitField = BitField { word: 0, shift: 27, bits: COLD_ADDRESS_BITS };
 
     /// Stands for a user who has no record. It must not be changed.
     #[inline(always)]
@@ -207,7 +208,7 @@ impl HotDevice<'_> {
     pub(super) const IS_REVOKED: BitField = BitField { word: 1, shift: 62, bits: 1 };
     pub(super) const IS_TAB: BitField = BitField { word: 1, shift: 63, bits: 1 };
     const EPOCH_OR_LAST_SEEN: usize = 2;
-    const CONNECTION: usize = 3;
+    const CONNECTION_OR_TAB_EXPIRY: usize = 3;
 
     #[inline(always)]
     pub(super) fn get(self, field: BitField) -> u64 {
@@ -239,7 +240,7 @@ impl HotDevice<'_> {
         Some(SessionRecord {
             gateway_id: origin.gateway_id,
             incarnation: origin.incarnation,
-            connection_id: self.0[Self::CONNECTION].load(Relaxed),
+            connection_id: self.0[Self::CONNECTION_OR_TAB_EXPIRY].load(Relaxed),
             epoch: self.0[Self::EPOCH_OR_LAST_SEEN].load(Relaxed),
             connected_at_ms: origin.connected_base_ms.wrapping_add(self.get(Self::LOW_TIME)),
         })
@@ -258,11 +259,27 @@ impl HotDevice<'_> {
         self.set(Self::LOW_TIME, session.connected_at_ms);
         self.set(Self::GATEWAY, gateway_number);
         self.0[Self::EPOCH_OR_LAST_SEEN].store(session.epoch, Relaxed);
-        self.0[Self::CONNECTION].store(session.connection_id, Relaxed);
+        self.0[Self::CONNECTION_OR_TAB_EXPIRY].store(session.connection_id, Relaxed);
     }
 
     pub(super) fn set_offline(self, last_seen_ms: u64) {
         self.set(Self::GATEWAY, 0_u64);
         self.0[Self::EPOCH_OR_LAST_SEEN].store(last_seen_ms, Relaxed);
+        self.0[Self::CONNECTION_OR_TAB_EXPIRY].store(0, Relaxed);
+    }
+
+    /// `Some` only for an ended tab.
+    #[inline(always)]
+    pub(super) fn tab_expiry_ms(self) -> Option<u64> {
+        if self.get(Self::IS_TAB) == 0 || self.get(Self::GATEWAY) != 0 {
+            return None;
+        }
+        let at_ms = self.0[Self::CONNECTION_OR_TAB_EXPIRY].load(Relaxed);
+        (at_ms > 0).then_some(at_ms)
+    }
+
+    /// The tab must have no session.
+    pub(super) fn set_tab_expiry(self, at_ms: u64) {
+        self.0[Self::CONNECTION_OR_TAB_EXPIRY].store(at_ms, Relaxed);
     }
 }

@@ -9,7 +9,7 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use super::arena::ADDRESS_BITS;
-use crate::{prefetch::prefetch, state::seqlock::AtomicWord};
+use crate::{os::prefetch::prefetch, state::seqlock::AtomicWord};
 
 const ADDRESS_MASK: u64 = (1 << ADDRESS_BITS) - 1;
 const ENTRIES_MIN: usize = 8;

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, ops::Bound};
 
 use parking_lot::Mutex;
 
-use crate::Session;
+use crate::command::Session;
 
 /// A reader copies this many sessions at a time, because `apply` may wait for the lock.
 const SESSIONS_PER_LOCK: usize = 1_024;

@@ -22,7 +22,10 @@ use super::{
     revoked_sessions::RevokedSessionTable,
 };
 use crate::{
-    PRIMARY_DEVICE, SessionRecord, limits::USER_BUCKETS, prefetch::prefetch_bytes, state::seqlock,
+    command::PRIMARY_DEVICE,
+    limits::USER_BUCKETS,
+    os::prefetch::prefetch_bytes,
+    state::{SessionRecord, seqlock},
 };
 
 /// Number of lock-free attempts before a reader falls back to the bucket lock.
@@ -33,7 +36,8 @@ const PREFETCH_USERS: usize = 16;
 const PREFETCH_DEVICES: usize = 2;
 const ORDER_BITS: u32 = 6;
 
-/// The numbers of a user's devices, ascending, each with its session if it is connected.
+/// The numbers of a user's devices, ascending, each with its session if it is connected. Ended tabs are
+/// left out.
 pub type DeviceSessions = SmallVec<[(u16, Option<SessionRecord>); 2]>;
 
 /// Writes kept interrupting the reader. It must take the lock of the user's bucket.
@@ -215,7 +219,10 @@ impl SessionIndex {
             out.push((PRIMARY_DEVICE, None));
         }
         for device in record.devices() {
-            out.push((device.number(), device.session(&self.gateways)));
+            let session = device.session(&self.gateways);
+            if session.is_some() || device.tab_expiry_ms().is_none() {
+                out.push((device.number(), session));
+            }
         }
     }
 

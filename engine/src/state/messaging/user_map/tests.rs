@@ -14,10 +14,13 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::{
-    ClaimKey, DeviceId, SessionRecord,
-    state::messaging::users::{
-        DeviceKeys, DeviceRecord, KeyClaim, Mailbox, MessageLocation, QueuedMessage,
-        StoredDeviceList,
+    command::{ClaimKey, DeviceId},
+    state::{
+        SessionRecord,
+        messaging::users::{
+            DeviceKeys, DeviceRecord, KeyClaim, Mailbox, MessageLocation, QueuedMessage,
+            StoredDeviceList,
+        },
     },
 };
 

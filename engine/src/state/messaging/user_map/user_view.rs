@@ -13,10 +13,13 @@ use super::{
     session_index::{DeviceSessions, SessionIndex},
 };
 use crate::{
-    PRIMARY_DEVICE, SessionRecord,
-    state::messaging::users::{
-        DeviceKeyStatus, DeviceKeys, DeviceRecord, Mailbox, StoredDeviceList, UserRecord,
-        UserTotals, take_number,
+    command::PRIMARY_DEVICE,
+    state::{
+        SessionRecord,
+        messaging::users::{
+            DeviceKeyStatus, DeviceKeys, DeviceRecord, Mailbox, StoredDeviceList, UserRecord,
+            UserTotals, take_number,
+        },
     },
 };
 
@@ -100,10 +103,29 @@ impl<'a> UserView<'a> {
         take_number(&mut self.cold_field(LIST_FIELD))
     }
 
-    /// None of the user's messages expires before this time.
+    /// None of the user's messages and ended tabs expires before this time.
     #[inline]
     pub(crate) fn next_expiry_ms(self) -> u64 {
-        self.devices().map(|device| device.mailbox().next_expiry_ms()).min().unwrap_or(u64::MAX)
+        let of_messages = self.devices().map(|device| device.mailbox().next_expiry_ms());
+        of_messages.fold(self.next_tab_expiry_ms(), u64::min)
+    }
+
+    #[inline]
+    pub(super) fn next_tab_expiry_ms(self) -> u64 {
+        self.devices().filter_map(DeviceView::tab_expiry_ms).min().unwrap_or(u64::MAX)
+    }
+
+    /// See [`UserRecord::is_primary_unused`].
+    #[inline]
+    pub(super) fn is_primary_unused(self) -> bool {
+        self.record.get(HotRecord::IS_PRIMARY_UNUSED) != 0
+    }
+
+    /// True if a message for all devices leaves out the primary one, because that is unused. A signed
+    /// list overrules the mark.
+    #[inline]
+    pub(crate) fn skips_primary(self) -> bool {
+        self.is_primary_unused() && self.record.get(HotRecord::HAS_LIST) == 0
     }
 
     /// Replaces the content of `out` with all data of the user.
@@ -113,6 +135,7 @@ impl<'a> UserView<'a> {
         if out.device_list.is_some() || self.record.get(HotRecord::HAS_LIST) != 0 {
             out.device_list = self.device_list();
         }
+        out.is_primary_unused = self.is_primary_unused();
         out.devices.resize_with(self.devices().len(), || DeviceRecord::new(0));
         for (out, device) in out.devices.iter_mut().zip(self.devices()) {
             out.number = device.number();
@@ -125,6 +148,7 @@ impl<'a> UserView<'a> {
             }
             out.is_erased = device.is_erased();
             out.is_tab = device.is_tab();
+            out.tab_expiry_ms = device.tab_expiry_ms();
             out.is_revoked = device.is_revoked();
         }
     }
@@ -175,6 +199,23 @@ impl<'a> DeviceView<'a> {
     #[inline]
     pub(crate) fn is_tab(self) -> bool {
         self.words.get(HotDevice::IS_TAB) != 0
+    }
+
+    #[inline]
+    pub(crate) fn tab_expiry_ms(self) -> Option<u64> {
+        self.words.tab_expiry_ms()
+    }
+
+    /// True for a tab that is stored without a session, also after its expiry.
+    #[inline]
+    pub(crate) fn is_ended_tab(self) -> bool {
+        self.tab_expiry_ms().is_some()
+    }
+
+    /// True for an ended tab that only waits for its removal.
+    #[inline]
+    pub(crate) fn is_expired_tab(self, now_ms: u64) -> bool {
+        self.tab_expiry_ms().is_some_and(|at_ms| at_ms <= now_ms)
     }
 
     #[inline]
@@ -239,7 +280,7 @@ impl<'a> DeviceView<'a> {
             return false;
         }
         if self.number() != PRIMARY_DEVICE {
-            return self.is_erased() || self.is_tab();
+            return self.is_erased() || (self.is_tab() && !self.is_ended_tab());
         }
         // Only being stored shows that an unlisted primary device has logged in.
         !self.is_unlisted() || self.last_seen_ms() == 0

@@ -24,8 +24,9 @@ use super::{
     user_view::{DeviceView, UserView},
 };
 use crate::{
-    MailboxHistory, PRIMARY_DEVICE, SessionRecord,
+    command::PRIMARY_DEVICE,
     state::{
+        MailboxHistory, SessionRecord,
         messaging::users::{
             DeviceKeys, Mailbox, StoredDeviceList, UserRecord, pack_buffer, put_bytes, put_field,
         },
@@ -82,7 +83,24 @@ impl<'a> UserWriter<'a> {
                 self.remove_at(rank);
             }
         }
+        // Otherwise a message could reach no device that stays.
+        let stays = |it: DeviceView<'_>| it.number() != PRIMARY_DEVICE && !it.is_erased();
+        if self.view().is_primary_unused() && !self.view().devices().any(stays) {
+            self.mark_primary_as_used();
+        }
         seqlock::end_write(self.index.version(self.key.hashes.bucket()));
+    }
+
+    /// The user must have a stored device.
+    pub(crate) fn mark_primary_as_unused(&mut self) {
+        self.record.set(HotRecord::IS_PRIMARY_UNUSED, true);
+    }
+
+    #[inline]
+    pub(crate) fn mark_primary_as_used(&mut self) {
+        if self.view().is_primary_unused() {
+            self.record.set(HotRecord::IS_PRIMARY_UNUSED, false);
+        }
     }
 
     #[inline]
@@ -246,6 +264,7 @@ impl<'a> UserWriter<'a> {
             return self.address == 0;
         }
         self.replace_devices(0..0, user.devices.len());
+        self.record.set(HotRecord::IS_PRIMARY_UNUSED, user.is_primary_unused);
         let mut has_cold_part = user.device_list.is_some();
         for (rank, device) in user.devices.iter_mut().enumerate() {
             let words = self.record.device_at(rank);
@@ -260,6 +279,9 @@ impl<'a> UserWriter<'a> {
                 self.contents.totals.sessions += 1;
             } else {
                 words.set_offline(device.last_seen_ms);
+            }
+            if let Some(at_ms) = device.tab_expiry_ms {
+                DeviceWriter { user: self, rank }.keep_tab_until(at_ms);
             }
             if device.is_revoked {
                 DeviceWriter { user: self, rank }.mark_as_revoked();
@@ -314,7 +336,7 @@ impl<'a> DeviceWriter<'_, 'a> {
         }
     }
 
-    /// Removes the session, if there is one.
+    /// Removes the session or the expiry of a tab, if there is one.
     pub(crate) fn set_offline(&mut self, last_seen_ms: u64) {
         self.unmark_revoked_session();
         let old = self.words().get(HotDevice::GATEWAY);
@@ -359,6 +381,13 @@ impl<'a> DeviceWriter<'_, 'a> {
 
     pub(crate) fn mark_as_tab(&mut self) {
         self.words().set(HotDevice::IS_TAB, true);
+    }
+
+    /// Makes a tab without a session an ended tab, with its expiry in log time.
+    pub(crate) fn keep_tab_until(&mut self, at_ms: u64) {
+        self.words().set_tab_expiry(at_ms);
+        let next_expiry_ms = &mut self.user.contents.next_expiry_ms;
+        *next_expiry_ms = at_ms.min(*next_expiry_ms);
     }
 
     #[inline]

@@ -13,10 +13,10 @@ use super::{
     packing::{overwrite_number, put_number, put_padded_number, take_number, take_u32},
 };
 use crate::{
-    MessageKind, Position,
     codec::{ByteReader, DecodeError},
-    command::{ClaimKey, RecordRef},
+    command::{ClaimKey, MessageKind, RecordRef},
     limits::{EXPIRY_MS_MAX, KEYS_FOR_ANYBODY, KEYS_PER_CLAIMER_MAX, ONE_TIME_KEYS_MAX},
+    log::Position,
 };
 
 /// The published keys of one device.
@@ -197,7 +197,7 @@ impl DeviceKeys {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::DeviceId;
+    use crate::command::DeviceId;
 
     fn claim(user: &str, device: u16, request: u8) -> KeyClaim {
         let claimer = DeviceId::new(user.to_owned(), device);

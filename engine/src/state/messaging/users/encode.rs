@@ -14,9 +14,11 @@ use super::{
     SessionRecord, StoredDeviceList, UserRecord, queued_message::MessageFields,
 };
 use crate::{
-    PRIMARY_DEVICE,
     codec::{ByteReader, DecodeError, put_bytes_with_u8_len, put_bytes_with_u16_len, put_count},
-    command::device_keys::{decode_device_numbers, encode_device_numbers},
+    command::{
+        PRIMARY_DEVICE,
+        device_keys::{decode_device_numbers, encode_device_numbers},
+    },
     limits::{DEVICE_LIST_BYTES_MAX, PUSH_TOKEN_BYTES_MAX},
 };
 
@@ -32,8 +34,8 @@ const IS_ERASED: u8 = 16;
 const HAS_KEYS: u8 = 32;
 /// Set only together with `HAS_KEYS`, and only if the history is not all zeros.
 const HAS_HISTORY: u8 = 64;
-/// Set only together with `HAS_SESSION`, and never for the primary device. So these flags always
-/// follow [`SEVERAL_DEVICES`], and cannot be taken for one of the four markers below.
+/// Never set for the primary device. So these flags always follow [`SEVERAL_DEVICES`], and cannot be
+/// taken for one of the markers below. A tab without a session has an expiry.
 const IS_TAB: u8 = 128;
 /// This byte replaces the flags if the user has devices other than the primary one. A count
 /// follows, then the number, flags and fields of each device.
@@ -43,8 +45,10 @@ const SEVERAL_DEVICES: u8 = 0x80;
 const HAS_DEVICE_LIST: u8 = 0x81;
 /// Marks the numbers of the listed devices. They follow the signed list.
 const HAS_LISTED_DEVICES: u8 = 0x82;
-/// Marks the numbers of the devices whose sessions are revoked. They come just before the devices.
+/// Marks the numbers of the devices whose sessions are revoked. They follow the list.
 const HAS_REVOKED_SESSIONS: u8 = 0x83;
+/// Marks a user whose primary device is unused. It comes just before the devices.
+const IS_PRIMARY_UNUSED: u8 = 0x84;
 
 const SESSION_BYTES: usize = 4 * 8 + 4;
 const LOCATION_BYTES: usize = 8;
@@ -77,6 +81,9 @@ pub(crate) fn encode_user(
         let revoked = user.devices.iter().filter(|device| device.is_revoked);
         out.put_u8(HAS_REVOKED_SESSIONS);
         encode_device_numbers(out, &Vec::from_iter(revoked.map(|device| device.number)));
+    }
+    if user.is_primary_unused {
+        out.put_u8(IS_PRIMARY_UNUSED);
     }
     if let [device] = &user.devices[..]
         && device.number == PRIMARY_DEVICE
@@ -119,6 +126,9 @@ fn encode_device(
     }
     if has_last_seen {
         out.put_u64_le(device.last_seen_ms);
+    }
+    if let Some(at_ms) = device.tab_expiry_ms {
+        out.put_u64_le(at_ms);
     }
     if let Some(token) = &device.push_token {
         put_bytes_with_u16_len(out, token);
@@ -200,7 +210,7 @@ impl DecodedUser<'_> {
                 let mut device = DeviceRecord::new(PRIMARY_DEVICE);
                 device.session = Some(*session);
                 device.last_seen_ms = session.connected_at_ms;
-                UserRecord { devices: vec![device], device_list: None }
+                UserRecord { devices: vec![device], ..UserRecord::default() }
             }
             Self::Other(user) => std::mem::take(user),
         }
@@ -271,6 +281,10 @@ fn decode_user(
         revoked = decode_device_numbers(reader)?;
         flags = reader.u8()?;
     }
+    user.is_primary_unused = flags == IS_PRIMARY_UNUSED;
+    if user.is_primary_unused {
+        flags = reader.u8()?;
+    }
     if flags == SEVERAL_DEVICES {
         for _ in 0..reader.count(2 + 1)? {
             let number = reader.u16()?;
@@ -302,7 +316,9 @@ fn decode_device(
     let is_erased = flags & IS_ERASED != 0;
     let is_tab = flags & IS_TAB != 0;
     let has_lone_history = flags & (HAS_KEYS | HAS_HISTORY) == HAS_HISTORY;
-    let is_invalid_tab = is_tab && flags & (HAS_SESSION | HAS_KEYS | HAS_PUSH_TOKEN) != HAS_SESSION;
+    let is_ended_tab = is_tab && flags & HAS_SESSION == 0;
+    let is_invalid_tab =
+        (is_tab && flags & (HAS_KEYS | HAS_PUSH_TOKEN) != 0) || (is_ended_tab && is_erased);
     let is_invalid_primary = number == PRIMARY_DEVICE && (is_erased || is_tab);
     if has_lone_history || is_invalid_tab || is_invalid_primary {
         let at = reader.offset().saturating_sub(1);
@@ -316,6 +332,13 @@ fn decode_device(
     }
     if flags & HAS_LAST_SEEN != 0 {
         device.last_seen_ms = reader.u64()?;
+    }
+    if is_ended_tab {
+        let at = reader.offset();
+        match reader.u64()? {
+            0 => return Err(DecodeError::Range { what: "expiry of a tab", at }),
+            at_ms => device.tab_expiry_ms = Some(at_ms),
+        }
     }
     if flags & HAS_PUSH_TOKEN != 0 {
         let token = reader.bytes_with_u16_len("push token", PUSH_TOKEN_BYTES_MAX)?;

@@ -22,10 +22,10 @@ use run_tree::{RunChanges, RunTree};
 
 use super::QueuedMessage;
 use crate::{
-    FORMAT_FULL_RECEIPT_LIMITS, MessageKind,
-    command::Rules,
+    command::{MessageKind, Rules},
+    format::replayed::FORMAT_FULL_RECEIPT_LIMITS,
     limits::MAILBOX_RECEIPTS_DIVISOR,
-    prefetch::{prefetch, prefetch_bytes},
+    os::prefetch::{prefetch, prefetch_bytes},
 };
 
 /// The queued messages of one device.

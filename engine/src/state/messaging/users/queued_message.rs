@@ -9,9 +9,9 @@
 
 use super::packing::{put_number, take_number, take_u32};
 use crate::{
-    MessageKind, Position,
-    command::RecordRef,
+    command::{MessageKind, RecordRef},
     limits::{BODY_BYTES_MAX, EXPIRY_MS_MAX, RECORD_HEAD_BYTES_MAX},
+    log::Position,
 };
 
 /// File number of a message whose record is in its log entry.
@@ -24,9 +24,9 @@ const BODY_LEN_MASK: u32 = (1 << BODY_LEN_BITS) - 1;
 const HEAD_LEN_BITS: u32 = 7;
 const HEAD_LEN_MASK: u32 = (1 << HEAD_LEN_BITS) - 1;
 const KIND_SHIFT: u32 = BODY_LEN_BITS + HEAD_LEN_BITS;
-const PRIMARY_ALONE_SHIFT: u32 = KIND_SHIFT + 1;
+const ONE_DEVICE_SHIFT: u32 = KIND_SHIFT + 1;
 /// No seq has this bit.
-const IS_FOR_PRIMARY_ALONE: u64 = 1 << 63;
+const IS_FOR_ONE_DEVICE: u64 = 1 << 63;
 const DISTANCE_BITS: u32 = 56;
 const DISTANCE_MAX: u64 = (1 << DISTANCE_BITS) - 1;
 const NEVER_EXPIRES: u64 = EXPIRY_MS_MAX << BODY_LEN_BITS;
@@ -114,8 +114,8 @@ impl QueuedMessage {
     /// Packs decoded fields; `None` if one of them is out of range.
     pub(crate) fn from_fields(fields: MessageFields) -> Option<Self> {
         let MessageFields { seq, prev_seq, .. } = fields;
-        let is_valid = fields.shape >> (PRIMARY_ALONE_SHIFT + 1) == 0
-            && seq & IS_FOR_PRIMARY_ALONE == 0
+        let is_valid = fields.shape >> (ONE_DEVICE_SHIFT + 1) == 0
+            && seq & IS_FOR_ONE_DEVICE == 0
             && fields.expires_at_ms <= EXPIRY_MS_MAX
             && (prev_seq == 0 || prev_seq < seq && seq - prev_seq <= DISTANCE_MAX);
         if !is_valid {
@@ -129,13 +129,9 @@ impl QueuedMessage {
         let distance = measure_distance(fields.prev_seq, fields.seq);
         let body_len = fields.shape & BODY_LEN_MASK;
         let head_len_and_kind = (fields.shape >> BODY_LEN_BITS) as u8;
-        let is_for_primary_alone = fields.shape >> PRIMARY_ALONE_SHIFT != 0;
+        let is_for_one_device = fields.shape >> ONE_DEVICE_SHIFT != 0;
         Self {
-            address: if is_for_primary_alone {
-                fields.seq | IS_FOR_PRIMARY_ALONE
-            } else {
-                fields.seq
-            },
+            address: if is_for_one_device { fields.seq | IS_FOR_ONE_DEVICE } else { fields.seq },
             link: distance | u64::from(head_len_and_kind) << DISTANCE_BITS,
             expiry: fields.expires_at_ms.min(EXPIRY_MS_MAX) << BODY_LEN_BITS | u64::from(body_len),
             ttl_ms: fields.ttl_ms,
@@ -170,16 +166,17 @@ impl QueuedMessage {
     }
 
     pub(crate) fn seq(&self) -> u64 {
-        self.address & !IS_FOR_PRIMARY_ALONE
+        self.address & !IS_FOR_ONE_DEVICE
     }
 
-    /// True if the message was sent to the primary device alone, so that no new device gets a copy.
-    pub(crate) fn is_for_primary_alone(&self) -> bool {
-        self.address & IS_FOR_PRIMARY_ALONE != 0
+    /// True if the message was sent to its device alone, so that no new device gets a copy. Before
+    /// format 11, only messages for the primary device have this mark.
+    pub(crate) fn is_for_one_device(&self) -> bool {
+        self.address & IS_FOR_ONE_DEVICE != 0
     }
 
-    pub(crate) fn mark_for_primary_alone(&mut self) {
-        self.address |= IS_FOR_PRIMARY_ALONE;
+    pub(crate) fn mark_for_one_device(&mut self) {
+        self.address |= IS_FOR_ONE_DEVICE;
     }
 
     /// A copy for a mailbox whose tail is `prev_seq`.
@@ -242,8 +239,8 @@ impl QueuedMessage {
     pub(crate) fn shape(&self) -> u32 {
         let body_len = self.expiry as u32 & BODY_LEN_MASK;
         let head_len_and_kind = (self.link >> DISTANCE_BITS) as u32;
-        let is_for_primary_alone = u32::from(self.is_for_primary_alone());
-        body_len | head_len_and_kind << BODY_LEN_BITS | is_for_primary_alone << PRIMARY_ALONE_SHIFT
+        let is_for_one_device = u32::from(self.is_for_one_device());
+        body_len | head_len_and_kind << BODY_LEN_BITS | is_for_one_device << ONE_DEVICE_SHIFT
     }
 
     pub(crate) fn enqueued_at_ms(&self) -> u64 {
@@ -309,13 +306,13 @@ mod tests {
             expires_at_ms in 0..=EXPIRY_MS_MAX,
             (ttl_ms, crc, file, offset) in any::<(u32, u32, u32, u32)>(),
             (head_len, body_len) in (0..=RECORD_HEAD_BYTES_MAX, 0..=BODY_BYTES_MAX),
-            (is_receipt, is_for_primary_alone) in any::<(bool, bool)>(),
+            (is_receipt, is_for_one_device) in any::<(bool, bool)>(),
         ) {
             let prev_seq = if distance == 0 { 0 } else { seq.saturating_sub(distance) };
             let location = MessageLocation::InBodyFile { file: file.clamp(1, u32::MAX - 1), offset };
             let kind = if is_receipt { MessageKind::Receipt } else { MessageKind::Content };
             let lengths_and_kind = pack_lengths_and_kind(head_len, body_len, kind);
-            let shape = lengths_and_kind | u32::from(is_for_primary_alone) << PRIMARY_ALONE_SHIFT;
+            let shape = lengths_and_kind | u32::from(is_for_one_device) << ONE_DEVICE_SHIFT;
             let message = QueuedMessage::from_fields(MessageFields {
                 seq,
                 prev_seq,
@@ -329,7 +326,7 @@ mod tests {
             prop_assert_eq!((message.seq(), message.prev_seq()), (seq, prev_seq));
             prop_assert_eq!((message.expires_at_ms(), message.ttl_ms), (expires_at_ms, ttl_ms));
             prop_assert_eq!((message.crc, message.location()), (crc, location));
-            prop_assert_eq!((message.shape(), message.is_for_primary_alone()), (shape, is_for_primary_alone));
+            prop_assert_eq!((message.shape(), message.is_for_one_device()), (shape, is_for_one_device));
             prop_assert_eq!((message.kind(), message.body_len()), (kind, body_len));
             prop_assert_eq!(message.record_len(), head_len + body_len);
         }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::{DeviceKeys, Mailbox, MailboxUsage, QueuedMessage};
-use crate::{DeviceId, Session};
+use crate::command::{DeviceId, Session};
 
 /// A device's live connection, without the id of the device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,11 +49,14 @@ pub(crate) struct DeviceRecord<'a> {
     pub(crate) last_seen_ms: u64,
     pub(crate) mailbox: Cow<'a, Mailbox>,
     pub(crate) keys: Option<DeviceKeys>,
-    /// The user was erased while this device had a session. The device is removed when the session
-    /// ends. Never set for the primary device.
+    /// The device is removed when its session ends: its user was erased, or it is a tab that must not be
+    /// resumed. Never set for the primary device.
     pub(crate) is_erased: bool,
-    /// True for a shared connection. Such a device always has a session, and is never the primary one.
+    /// True for a shared connection. Such a device has a session or an expiry, and is never the primary
+    /// one.
     pub(crate) is_tab: bool,
+    /// For an ended tab: the log time from which it cannot be resumed. Never set before format 11.
+    pub(crate) tab_expiry_ms: Option<u64>,
     /// The session is revoked, and its connection must be closed. Never set before format 10.
     pub(crate) is_revoked: bool,
 }
@@ -70,6 +73,7 @@ impl DeviceRecord<'_> {
             keys: None,
             is_erased: false,
             is_tab: false,
+            tab_expiry_ms: None,
             is_revoked: false,
         }
     }
@@ -90,6 +94,7 @@ impl DeviceRecord<'_> {
             keys: self.keys,
             is_erased: self.is_erased,
             is_tab: self.is_tab,
+            tab_expiry_ms: self.tab_expiry_ms,
             is_revoked: self.is_revoked,
         }
     }
@@ -124,6 +129,9 @@ pub(crate) struct UserRecord<'a> {
     pub(crate) devices: Vec<DeviceRecord<'a>>,
     /// Present only while at least one of the user's devices has published keys.
     pub(crate) device_list: Option<StoredDeviceList<'a>>,
+    /// The user's first device had another number, and the primary device has had no login, tab or keys
+    /// since. Never set before format 11.
+    pub(crate) is_primary_unused: bool,
 }
 
 impl UserRecord<'_> {
@@ -138,6 +146,7 @@ impl UserRecord<'_> {
         UserRecord {
             devices: self.devices.into_iter().map(DeviceRecord::into_owned).collect(),
             device_list: self.device_list.map(StoredDeviceList::into_owned),
+            is_primary_unused: self.is_primary_unused,
         }
     }
 }

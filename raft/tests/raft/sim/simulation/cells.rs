@@ -9,8 +9,8 @@ mod probes;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use switchboard_engine::{
-    CellMap, CellPhase, Command, FORMAT_CELLS, FORMAT_NEWEST, META_GROUP, RaiseFormat,
+use switchboard_engine::internal::{
+    CellMap, CellPhase, Command, FORMAT_NEWEST, FORMAT_OLDEST_SERVED, META_GROUP, RaiseFormat,
     SplitCommand, planted,
 };
 use switchboard_raft::{CellChange, planted_bugs};
@@ -60,10 +60,10 @@ impl Simulation {
         self.check_values().map(|()| outcome)
     }
 
-    /// Two cells have the first format with cells, and three have the newest.
+    /// Two cells have the format of the release before, and three have the newest.
     fn create_cells(&mut self) -> CheckResult {
         let nodes = self.count_nodes_of_cells();
-        let format = if nodes < NODES as usize { FORMAT_CELLS } else { FORMAT_NEWEST };
+        let format = if nodes < NODES as usize { FORMAT_OLDEST_SERVED } else { FORMAT_NEWEST };
         self.run_until("all nodes are open", |it| {
             it.processes[..nodes].iter().all(|it| it.node().is_some())
         })?;

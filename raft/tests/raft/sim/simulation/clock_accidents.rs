@@ -7,9 +7,10 @@
 
 use std::sync::Arc;
 
-use switchboard_engine::planted::UNCORRECTED_DATE;
+use switchboard_engine::internal::planted::UNCORRECTED_DATE;
 use switchboard_engine::{
-    Command, Expiry, FORMAT_DATES, GroupId, RaiseFormat, ValueKey, ValueOperation, WriteValue,
+    Expiry, GroupId,
+    internal::{Command, FORMAT_OLDEST_SERVED, RaiseFormat, ValueKey, ValueOperation, WriteValue},
 };
 use switchboard_raft::limits::LEAP_FOLLOWED_MS_MAX;
 use switchboard_raft::{Consistency, Group};
@@ -32,10 +33,8 @@ impl Simulation {
     fn run_clock_phases(&mut self, error_ms: i64, is_at_boot: bool) -> CheckResult {
         self.log_time_lead_ms = 2 * YEAR_MS;
         self.create_cluster()?;
-        let has_dates = !self.config.seed.is_multiple_of(3);
-        if has_dates {
-            self.commit(SHARD, &Command::RaiseFormat(RaiseFormat { to: FORMAT_DATES }))?;
-        }
+
+        self.commit(SHARD, &Command::RaiseFormat(RaiseFormat { to: FORMAT_OLDEST_SERVED }))?;
         self.put(SHARD, "expired", Expiry::AfterMs(1))?;
         self.let_time_pass(2)?;
         let older_end_ms = self.time.true_unix_ms() + 24 * HOUR_MS;
@@ -54,7 +53,7 @@ impl Simulation {
         self.processes.iter().for_each(|process| process.clock.set_error_ms(0));
         self.run_with_elections(SETTLE_MS, false)?;
 
-        self.check_new_lifetimes(has_dates)?;
+        self.check_new_lifetimes()?;
         if self.find_rest_ms(SHARD, "expired")?.is_some() {
             return violation("lifetimes", "an expired value has returned".to_owned());
         }
@@ -97,7 +96,7 @@ impl Simulation {
         self.let_time_pass(start_ms + length_ms - self.now_ms())
     }
 
-    fn check_new_lifetimes(&mut self, has_dates: bool) -> CheckResult {
+    fn check_new_lifetimes(&mut self) -> CheckResult {
         let end_ms = self.time.true_unix_ms() + HOUR_MS;
         for (key, expiry) in
             [("relative", Expiry::AfterMs(HOUR_MS)), ("absolute", Expiry::AtMs(end_ms))]
@@ -106,7 +105,7 @@ impl Simulation {
             self.check_end(SHARD, key, end_ms)?;
         }
         let date_ms = self.wait_for_leader(SHARD)?.date_now_ms();
-        if has_dates && date_ms.abs_diff(self.time.true_unix_ms()) > TOLERANCE_MS {
+        if date_ms.abs_diff(self.time.true_unix_ms()) > TOLERANCE_MS {
             return violation("lifetimes", format!("the date is {date_ms}"));
         }
         Ok(())

@@ -7,10 +7,11 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use switchboard_engine::fs::{Files, OpenMode, write_atomic};
-use switchboard_engine::planted::{NO_DESCRIPTOR_IS_FATAL, SHORT_LOG_OPENS};
+use switchboard_engine::internal::fs::{Files, OpenMode, write_atomic};
+use switchboard_engine::internal::planted::{NO_DESCRIPTOR_IS_FATAL, SHORT_LOG_OPENS};
 use switchboard_engine::{
-    Command, Expiry, FORMAT_NEWEST_MARK, GroupId, ValueKey, ValueOperation, WriteValue,
+    Expiry, GroupId,
+    internal::{Command, FORMAT_OLDEST_SERVED, ValueKey, ValueOperation, WriteValue},
 };
 use switchboard_raft::limits::SEGMENT_BYTES_MIN;
 use switchboard_raft::planted_bugs::{FULL_DISK_ACCEPTS, PlantedBug};
@@ -38,7 +39,7 @@ pub(super) enum Shortage {
 impl Simulation {
     fn run_disk_phases(&mut self) -> CheckResult {
         self.create_cluster()?;
-        self.raise_cluster_format(FORMAT_NEWEST_MARK)?;
+        self.raise_cluster_format(FORMAT_OLDEST_SERVED)?;
         self.wait_for_marks()?;
         let end_ms = self.now_ms() + self.config.fault_ms;
         while self.now_ms() < end_ms {

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use switchboard_engine::GroupId;
-use switchboard_engine::fs::sim::SimFiles;
+use switchboard_engine::internal::fs::sim::SimFiles;
 use switchboard_raft::NodeId;
 use switchboard_raft::operator;
 

@@ -1,6 +1,6 @@
 //! A leader that no majority answers.
 
-use switchboard_engine::Command;
+use switchboard_engine::internal::Command;
 use switchboard_raft::{BarrierError, Consistency, ProposeError};
 
 use super::slow_disks::{SHARD, check};

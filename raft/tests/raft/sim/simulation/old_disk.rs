@@ -1,9 +1,9 @@
 //! Runs in which a node returns on an older copy of its disk, at the worst moment: the only other
 //! node that has the latest entries is cut off.
 
-use switchboard_engine::FORMAT_DISK_HISTORY;
-use switchboard_engine::fs::sim::SimFiles;
-use switchboard_engine::fs::{Files, write_atomic};
+use switchboard_engine::internal::FORMAT_OLDEST_SERVED;
+use switchboard_engine::internal::fs::sim::SimFiles;
+use switchboard_engine::internal::fs::{Files, write_atomic};
 use switchboard_raft::planted_bugs;
 
 use super::{SimConfig, Simulation, VoteEvent, run_on_three_nodes};
@@ -19,7 +19,7 @@ const PHASE_MS: u64 = 2_500;
 impl Simulation {
     fn run_old_disk_phases(&mut self) -> CheckResult {
         self.create_cluster()?;
-        self.raise_cluster_format(FORMAT_DISK_HISTORY)?;
+        self.raise_cluster_format(FORMAT_OLDEST_SERVED)?;
         self.survive_crashes_without_old_disks()?;
 
         let old = self.random.below(NODES as u64) as usize;

@@ -6,8 +6,11 @@ use std::fmt::Write;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use switchboard_engine::command::Init;
-use switchboard_engine::{Command, GroupId, InitCluster, MetaState, RaiseFormat, Rules};
+use switchboard_engine::internal::Init;
+use switchboard_engine::{
+    GroupId, Rules,
+    internal::{Command, InitCluster, MetaState, RaiseFormat},
+};
 use switchboard_histories::{ClientAction, ClientOutcome};
 use switchboard_raft::NodeId;
 use switchboard_raft::operator;

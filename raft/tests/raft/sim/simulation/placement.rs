@@ -8,7 +8,9 @@ mod lost_copies;
 mod uneven_nodes;
 
 use switchboard_controller::planted_bugs;
-use switchboard_engine::{META_GROUP, MetaState, MoveStep, NodeState, ReplicaMove, group_of_shard};
+use switchboard_engine::internal::{
+    META_GROUP, MetaState, MoveStep, NodeState, ReplicaMove, group_of_shard,
+};
 use switchboard_raft::NodeId;
 
 use self::cluster::{ControlledCluster, NODES, SHARDS};

@@ -5,9 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use switchboard_engine::backup::{BackupWriter, Manifest, Part};
-use switchboard_engine::fs::sim::Random;
-use switchboard_engine::{GroupId, META_GROUP, Shard, planted};
+use switchboard_engine::internal::backup::{BackupWriter, Manifest, Part};
+use switchboard_engine::internal::fs::sim::Random;
+use switchboard_engine::{
+    GroupId,
+    internal::{META_GROUP, Shard, planted},
+};
 use switchboard_histories::ClientOutcome;
 use switchboard_raft::simulation::{enter, restore_node};
 use switchboard_raft::{Group, NodeId, operator};

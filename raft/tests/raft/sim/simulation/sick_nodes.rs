@@ -12,8 +12,11 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use switchboard_engine::fs::sim::Random;
-use switchboard_engine::{Command, Expiry, FORMAT_VALUES, GroupId, RaiseFormat};
+use switchboard_engine::internal::fs::sim::Random;
+use switchboard_engine::{
+    Expiry, GroupId,
+    internal::{Command, FORMAT_OLDEST_SERVED, RaiseFormat},
+};
 use switchboard_raft::planted_bugs::{self, PlantedBug};
 use switchboard_raft::{NodeId, Sickness};
 
@@ -106,7 +109,7 @@ impl Simulation {
         for shard in &GROUPS[1..] {
             self.commit_everywhere(
                 *shard,
-                &Command::RaiseFormat(RaiseFormat { to: FORMAT_VALUES }),
+                &Command::RaiseFormat(RaiseFormat { to: FORMAT_OLDEST_SERVED }),
             )?;
         }
         self.run_clients(500)?;
@@ -257,8 +260,12 @@ impl Simulation {
         };
         let is_whole = |node: usize| {
             let process = &self.processes[node];
-            let scrubbed =
-                switchboard_engine::scrub::scrub(&process.disk, "/data".as_ref(), 1, &|_| {});
+            let scrubbed = switchboard_engine::internal::scrub::scrub(
+                &process.disk,
+                "/data".as_ref(),
+                1,
+                &|_| {},
+            );
             process.node().is_some_and(|it| it.health().is_empty())
                 && scrubbed.is_ok_and(|report| report.faults.is_empty())
                 && self.replica(node, SHARD).is_some_and(|it| can_read_kept_value(&it))

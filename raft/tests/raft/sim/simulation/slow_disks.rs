@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
-use switchboard_engine::{Command, GroupId};
+use switchboard_engine::{GroupId, internal::Command};
 use switchboard_raft::{Group, NodeId};
 
 use super::{GROUPS, SimConfig, Simulation, run_on_three_nodes};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use switchboard_engine::command::Enqueue;
-use switchboard_engine::{Command, DeviceId, GroupId, MessageKind};
+use switchboard_engine::internal::Enqueue;
+use switchboard_engine::{DeviceId, GroupId, MessageKind, internal::Command};
 use switchboard_raft::NodeId;
 
 use super::{SimConfig, Simulation};

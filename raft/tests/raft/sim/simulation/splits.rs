@@ -1,7 +1,7 @@
 //! Runs in which an operator splits two shards into eight, and now and then aborts that, while faults are
 //! injected and clients use mailboxes and values.
 
-use switchboard_engine::{
+use switchboard_engine::internal::{
     Command, HandOverPhase, InitCluster, MetaState, SetNode, SetPlacement, SplitCommand, planted,
 };
 use switchboard_raft::planted_bugs;

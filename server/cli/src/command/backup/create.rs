@@ -13,7 +13,7 @@ use switchboard_api::v1::{
     self, cluster_service_client::ClusterServiceClient,
     history_service_client::HistoryServiceClient,
 };
-use switchboard_engine::{Clock as _, SystemClock, backup::BackupReader};
+use switchboard_engine::{Clock as _, SystemClock, internal::backup::BackupReader};
 use switchboard_output::{
     CommandError, ErrorContext as _, OutputFormat,
     format::{format_id, format_time, format_with_causes},
@@ -22,7 +22,7 @@ use switchboard_output::{
 use switchboard_store::backup_file::{
     BackupClient, BackupSource, BackupSources, BackupStream, create_backup,
 };
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::{back_up_directories, new_progress_bar};
 use crate::command::store_client::{StoreArgs, channel};
@@ -106,14 +106,12 @@ struct OperatorBackup {
 }
 
 impl OperatorBackup {
-    /// Tells the cluster of the complete file. A node of an earlier release keeps no events.
+    /// Tells the cluster of the complete file.
     async fn record_backup(&self, is_scheduled: bool) {
         let Ok((channel, _)) = self.store.member_channel().await else { return };
         let request = v1::RecordBackupRequest { is_scheduled };
         let recorded = HistoryServiceClient::new(channel).record_backup(request).await;
-        if let Err(status) = recorded
-            && status.code() != Code::Unimplemented
-        {
+        if let Err(status) = recorded {
             self.warn(&format!("the cluster has not recorded this backup: {}", status.message()));
         }
     }

@@ -10,7 +10,10 @@ use std::{
 use clap::{ArgGroup, Args};
 use indicatif::ProgressBar;
 use switchboard_api::v1;
-use switchboard_engine::{AddApiKey, ApiKeyInfo, Clock as _, SystemClock};
+use switchboard_engine::{
+    Clock as _, SystemClock,
+    internal::{AddApiKey, ApiKeyInfo},
+};
 use switchboard_output::format::{format_bytes, format_id, format_time, format_with_causes};
 use switchboard_output::{CommandError, ErrorContext as _, OutputFormat, object, row, table};
 use switchboard_store::{

@@ -5,11 +5,7 @@ use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use switchboard_api::{
-    reasons,
-    v1::{self, list_nodes_response},
-};
-use switchboard_engine::FormatFeature;
+use switchboard_api::v1::{self, list_nodes_response};
 use switchboard_output::format::format_bytes;
 use switchboard_output::{
     CommandError, OutputFormat, object, print_json_line, print_line, wait_for,
@@ -23,7 +19,7 @@ use super::plan::list_remarks;
 use crate::command::confirmation::ask_yes_or_no;
 use crate::command::moves::{
     MoveProgress, PlacementGoal, PlannedMove, ask_patiently, build_move_table, count_replicas,
-    fetch_plan, shard_bytes,
+    shard_bytes,
 };
 use crate::command::store_client::{StoreArgs, wait_for_ctrl_c};
 use crate::limits::MOVES_POLL_INTERVAL;
@@ -64,7 +60,6 @@ struct RebalanceState {
     plan: v1::PlanRebalanceResponse,
     nodes: Vec<list_nodes_response::Node>,
     placement: Vec<v1::ShardInfo>,
-    format: u32,
 }
 
 impl ShardRebalanceArgs {
@@ -102,40 +97,26 @@ impl ShardRebalanceArgs {
     async fn execute(
         &self,
         client: &Client,
-        mut state: RebalanceState,
+        state: RebalanceState,
         output: OutputFormat,
     ) -> Result<(RebalanceState, usize), CommandError> {
-        let mut progress = MoveProgress::new(client, output, state.list_moves().len()).await;
-        let mut moved = 0;
-        loop {
-            ask_patiently(async || request_rebalance(client, &state.plan, self.force).await)
-                .await?;
-            let controller = state.find_controller();
-            let planned = state.list_moves();
-            let ended = PlacementGoal::Rebalance(&planned).follow(client, &mut progress).await?;
-            moved += ended.done.len();
-            state = ask_patiently(async || RebalanceState::fetch(client, self.force).await).await?;
-            if state.list_moves().is_empty() {
-                return Ok((state, moved));
-            }
-            if planned.iter().all(|it| ended.done.contains(it)) {
-                telemetry::print(
-                    "the shards or the nodes have changed meanwhile, so another rebalance would \
-                     make further moves",
-                );
-                return Ok((state, moved));
-            }
-            // Before `cluster upgrade`, only the memory of the controller has the request.
-            let has_same_controller = controller.is_some() && controller == state.find_controller();
-            if FormatFeature::Intent.is_in(state.format)
-                || has_same_controller
-                || !ended.undone.is_empty()
-            {
+        let planned = state.list_moves();
+        let mut progress = MoveProgress::new(client, output, planned.len()).await;
+        ask_patiently(async || request_rebalance(client, &state.plan, self.force).await).await?;
+        let ended = PlacementGoal::Rebalance(&planned).follow(client, &mut progress).await?;
+        let state = ask_patiently(async || RebalanceState::fetch(client, self.force).await).await?;
+        if !state.list_moves().is_empty() {
+            if !planned.iter().all(|it| ended.done.contains(it)) {
                 let message =
                     "the rebalance has ended early: `switchboard cluster events` says why";
                 return Err(CommandError::new(message).with_help(REPEAT_HELP));
             }
+            telemetry::print(
+                "the shards or the nodes have changed meanwhile, so another rebalance would make \
+                 further moves",
+            );
         }
+        Ok((state, ended.done.len()))
     }
 
     fn confirm(&self) -> Result<(), CommandError> {
@@ -153,7 +134,6 @@ impl ShardRebalanceArgs {
     }
 }
 
-/// A leader of a release before 0.6.0 makes only the first moves, and none if the plan is outdated.
 async fn request_rebalance(
     client: &Client,
     plan: &v1::PlanRebalanceResponse,
@@ -167,10 +147,7 @@ async fn request_rebalance(
         rebalance: true,
         ..Default::default()
     };
-    match client.apply_plan(request).await {
-        Err(Error::Rejected { reason, .. }) if reason == reasons::PLACEMENT_MOVED_ON => Ok(()),
-        requested => requested,
-    }
+    client.apply_plan(request).await
 }
 
 /// The cluster spreads its leaders by itself, a few seconds after the replicas have moved.
@@ -220,19 +197,11 @@ impl RebalanceState {
     async fn fetch(client: &Client, force: bool) -> Result<Self, Error> {
         // In this order, a move that ends meanwhile is listed although it is done, and none is missed.
         let mut running = client.list_moves().await?;
-        let plan = fetch_plan(client, force).await?;
+        let plan = client.plan_rebalance_with(v1::PlanRebalanceRequest { force }).await?;
         running.extend(client.list_moves().await?);
         let running = Vec::from_iter(BTreeSet::from_iter(running.iter().map(PlannedMove::from)));
         let (nodes, map) = tokio::try_join!(client.list_nodes(), client.shard_map())?;
-        Ok(Self { running, plan, nodes, placement: map.placement, format: map.format_active })
-    }
-
-    /// The leader of the meta group. `None` if a node of a release without the controller may have got
-    /// the request.
-    fn find_controller(&self) -> Option<u64> {
-        let statuses = || self.nodes.iter().filter_map(|node| node.status.as_ref());
-        let leader = statuses().find(|it| it.meta_leader_node_id == it.node_id)?;
-        statuses().all(|it| FormatFeature::Intent.is_in(it.format_newest)).then_some(leader.node_id)
+        Ok(Self { running, plan, nodes, placement: map.placement })
     }
 
     fn list_moves(&self) -> Vec<PlannedMove> {

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use switchboard_api::v1::{DeliverRequest, FetchRequest, ItemStatus, deliver_request};
 use switchboard_engine::{
-    self as engine, Claim, Command, CommandStatus, Enqueue, MessageKind, Release, Reply,
+    self as engine, CommandStatus, MessageKind,
+    internal::{Claim, Command, Enqueue, Release, Reply},
 };
 
 use super::{

@@ -8,8 +8,8 @@ use switchboard_api::{
     validate,
 };
 use switchboard_engine::{
-    CancelClaim, Command, CommandStatus, DeviceId, ForgetPushToken, FormatFeature, Release, Reply,
-    Unregister,
+    CommandStatus, DeviceId,
+    internal::{CancelClaim, Command, ForgetPushToken, Release, Reply, Unregister},
 };
 use switchboard_wire::decode_device;
 use tonic::Status;
@@ -54,7 +54,6 @@ impl Sessions {
         request: v1::CancelClaimRequest,
     ) -> Result<v1::CancelClaimResponse, Status> {
         // The node that the client has called may belong to another cell.
-        self.check_cancelling_possible()?;
         let v1::CancelClaimRequest { items, gateway_id, incarnation } = request;
         // The sessions of an ended incarnation are hidden, and its claims are refused.
         let has_ended = self.replicas.has_ended(gateway_id, incarnation);
@@ -72,10 +71,6 @@ impl Sessions {
         Ok(v1::CancelClaimResponse { results, ..Default::default() })
     }
 
-    pub(crate) fn check_cancelling_possible(&self) -> Result<(), Status> {
-        self.replicas.require(FormatFeature::CallMarks, "cancelling a claim")
-    }
-
     async fn propose_removals(
         &self,
         commands: Vec<RemovalCommand>,
@@ -83,7 +78,7 @@ impl Sessions {
         waited: Duration,
     ) -> Result<Vec<ItemStatus>, Status> {
         let refusals = self.protect_later_logins(&commands, waited).await?;
-        let mut marker = CallMarker::new(&self.replicas, request_id);
+        let mut marker = CallMarker::new(request_id);
         let mark = |(command, refusal): (RemovalCommand, _)| {
             // The epoch of a release protects later sessions already.
             if unfenced_device(&command).is_none() {
@@ -138,14 +133,10 @@ impl Sessions {
         &self,
         request: v1::ForgetPushTokenRequest,
     ) -> Result<v1::ForgetPushTokenResponse, Status> {
-        let is_possible = self.replicas.supports(FormatFeature::PushTokens);
-        let mut marker = CallMarker::new(&self.replicas, request.request_id);
+        let mut marker = CallMarker::new(request.request_id);
         let command = |item: v1::forget_push_token_request::Item| {
             validate::device("device", item.device.as_ref()).map_err(|fault| fault.status())?;
             validate::push_token(&item.push_token).map_err(|fault| fault.status())?;
-            if !is_possible {
-                return Err(ItemStatus::Unavailable);
-            }
             let device = decode_device(item.device);
             let push_token = item.push_token.into();
             Ok(marker.mark(Command::ForgetPushToken(ForgetPushToken { device, push_token })))

@@ -1,7 +1,10 @@
 //! Finds the changes of sessions in applied entries.
 
 use switchboard_api::v1::{SessionInfo, WatchResponse, watch_response::Change};
-use switchboard_engine::{Command, CommandStatus, Reply};
+use switchboard_engine::{
+    CommandStatus,
+    internal::{Command, Reply},
+};
 use switchboard_raft::AppliedEntry;
 use switchboard_wire::encode_device;
 

@@ -21,7 +21,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 use switchboard_api::v1::WatchResponse;
-use switchboard_engine::directory::backend::WatchIndex;
+use switchboard_engine::internal::directory_backend::WatchIndex;
 use tokio::sync::Notify;
 
 use crate::limits;

@@ -12,7 +12,10 @@ use std::{
 
 use bytes::Bytes;
 use switchboard_api::v1::{WatchResponse, watch_response::Change};
-use switchboard_engine::{GroupId, META_GROUP, group_of_shard};
+use switchboard_engine::{
+    GroupId,
+    internal::{META_GROUP, group_of_shard},
+};
 use switchboard_node::ResponseStream;
 use switchboard_raft::{AppliedEntry, Group, shard_of};
 use tokio::{

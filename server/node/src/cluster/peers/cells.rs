@@ -19,7 +19,7 @@ use switchboard_api::{
     limits::GRPC_MESSAGE_BYTES_MAX,
     v1::{self, cell_peer_service_client::CellPeerServiceClient},
 };
-use switchboard_engine::{CellId, CellInfo, CellMap};
+use switchboard_engine::internal::{CellId, CellInfo, CellMap};
 use switchboard_raft::NodeId;
 use switchboard_transport::SharedConnection;
 use tokio::time::Instant;

@@ -2,7 +2,7 @@
 //! cluster and have the disks with which they joined it.
 
 use switchboard_api::{reasons, v1::PeerHello};
-use switchboard_engine::{FormatFeature, Formats, NodeInfo};
+use switchboard_engine::internal::{FORMAT_OLDEST_SERVED, Formats, NodeInfo};
 use switchboard_raft::NodeId;
 
 use super::membership::Membership;
@@ -34,8 +34,8 @@ pub enum HandshakeError {
     )]
     Format { node: NodeId, active: u32, formats: Formats },
     #[error(
-        "node {node} runs a release before 0.6.0, which cannot share a cluster with this one: \
-         upgrade all nodes to 0.6.0 first"
+        "node {node} runs a release before 0.8.0, which cannot share a cluster with this one: \
+         upgrade all nodes to 0.8.0 first, or stop them all and start them with this release"
     )]
     OldRelease { node: NodeId },
     #[error(
@@ -114,11 +114,20 @@ pub(crate) fn check_hello(
         return Err(HandshakeError::OtherDisk { node });
     }
     let formats = reported_formats(hello.format_oldest, hello.format_newest);
-    if !formats.reads(active_format) {
-        return Err(HandshakeError::Format { node, active: active_format, formats });
+    check_formats(node, formats, active_format)
+}
+
+/// Refuses a node that cannot read the `active` format, or the one that an older cluster rises to.
+pub fn check_formats(node: NodeId, formats: Formats, active: u32) -> Result<(), HandshakeError> {
+    check_release(node, formats)?;
+    if !formats.reads(active) {
+        return Err(HandshakeError::Format { node, active, formats });
     }
-    // Release 0.6.0 is the first that reads this format, and every later one sends a summary.
-    if hello.summary.is_none() && !FormatFeature::Intent.is_in(formats.newest) {
+    Ok(())
+}
+
+pub(super) fn check_release(node: NodeId, formats: Formats) -> Result<(), HandshakeError> {
+    if formats.newest < FORMAT_OLDEST_SERVED {
         return Err(HandshakeError::OldRelease { node });
     }
     Ok(())
@@ -143,22 +152,20 @@ mod tests {
     }
 
     #[test]
-    fn a_node_before_release_0_6_0_is_refused() {
+    fn a_node_before_release_0_8_0_is_refused_although_it_reads_the_active_format() {
         let membership = three_members();
         let hello_with = |newest| {
             build_hello(&membership, 1, [1; 16], Formats { oldest: 1, newest }, &member(2))
         };
-        let check = |hello: &PeerHello| check_hello(hello, Some(&membership), 2, [2; 16], 7);
-        assert_eq!(check(&hello_with(7)), Err(HandshakeError::OldRelease { node: 1 }));
-        assert_eq!(check(&hello_with(8)), Ok(()), "0.6.0, before `cluster upgrade`");
-        let with_summary = PeerHello { summary: Some(Default::default()), ..hello_with(7) };
-        assert_eq!(check(&with_summary), Ok(()), "this release, with fewer formats");
+        let check = |hello: &PeerHello| check_hello(hello, Some(&membership), 2, [2; 16], 9);
+        assert_eq!(check(&hello_with(9)), Err(HandshakeError::OldRelease { node: 1 }));
+        assert_eq!(check(&hello_with(10)), Ok(()));
     }
 
     #[test]
     fn only_members_with_their_own_disks_are_accepted() {
         let membership = three_members();
-        let formats = Formats { oldest: 1, newest: 8 };
+        let formats = Formats { oldest: 1, newest: 10 };
         let valid = build_hello(&membership, 1, [1; 16], formats, &member(2));
         let check = |hello: &PeerHello| check_hello(hello, Some(&membership), 2, [2; 16], 1);
         assert_eq!(check(&valid), Ok(()));
@@ -166,8 +173,8 @@ mod tests {
         assert_eq!(no_cluster, Err(HandshakeError::NoCluster));
         let wiped_here = check_hello(&valid, Some(&membership), 2, [9; 16], 1);
         assert_eq!(wiped_here, Err(HandshakeError::OtherDisk { node: 2 }));
-        let new_format = check_hello(&valid, Some(&membership), 2, [2; 16], 9);
-        assert_eq!(new_format, Err(HandshakeError::Format { node: 1, active: 9, formats }));
+        let new_format = check_hello(&valid, Some(&membership), 2, [2; 16], 11);
+        assert_eq!(new_format, Err(HandshakeError::Format { node: 1, active: 11, formats }));
         let new_protocol = PeerHello { protocol: 2, ..valid.clone() };
         assert_eq!(check(&new_protocol), Err(HandshakeError::Version { found: 2 }));
         let other_cluster = PeerHello { cluster_id: vec![8; 16].into(), ..valid.clone() };

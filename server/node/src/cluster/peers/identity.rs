@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::atomic::Ordering, time::Instant};
 
 use parking_lot::MutexGuard;
 use switchboard_api::alarm;
-use switchboard_engine::{NodeInfo, planted::PlantedBug};
+use switchboard_engine::internal::{NodeInfo, planted::PlantedBug};
 use switchboard_raft::NodeId;
 
 use super::{
@@ -146,7 +146,7 @@ impl PeerNodes {
         let refusals = table.links.iter().filter_map(|(node, links)| {
             Some((
                 alarm::REFUSED,
-                format!("node {node} refuses this node: {}", links.entries.refusal()?),
+                format!("the handshake with node {node} fails: {}", links.entries.refusal()?),
             ))
         });
         refusals.chain(unreached).chain(claimed).chain(self.cell_alarms()).collect()
@@ -157,7 +157,7 @@ impl PeerNodes {
 mod tests {
     use std::{sync::Arc, time::Duration};
 
-    use switchboard_engine::{Formats, NodeInfo};
+    use switchboard_engine::internal::{Formats, NodeInfo};
     use switchboard_transport::Credentials;
 
     use crate::cluster::peers::{PeerNodes, membership::Membership};
@@ -170,7 +170,7 @@ mod tests {
         let members = vec![NodeInfo { node_id: 2, address, disk_id: [2; 16] }];
         let membership = Membership { cluster_id: [7; 16], as_of: 0, members };
         let dir = tempfile::tempdir().expect("a directory");
-        let files = switchboard_engine::fs::RealFiles;
+        let files = switchboard_engine::internal::fs::RealFiles;
         let peers = PeerNodes::open(
             1,
             Formats::OF_THIS_BUILD,

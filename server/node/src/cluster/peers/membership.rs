@@ -19,7 +19,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use switchboard_api::v1;
-use switchboard_engine::{
+use switchboard_engine::internal::{
     NodeInfo,
     fs::{Files, read_whole, write_atomic},
 };
@@ -191,7 +191,7 @@ fn parse_id(text: &str) -> Option<[u8; 16]> {
 
 #[cfg(test)]
 mod tests {
-    use switchboard_engine::fs::RealFiles;
+    use switchboard_engine::internal::fs::RealFiles;
 
     use super::*;
 

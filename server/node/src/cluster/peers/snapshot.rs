@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use switchboard_api::v1::install_snapshot_request::Urgency as WireUrgency;
 use switchboard_api::{limits::GRPC_MESSAGE_BYTES_MAX, v1};
 use switchboard_engine::GroupId;
-use switchboard_engine::budget::{Urgency, exclude_wait};
+use switchboard_engine::internal::budget::{Urgency, exclude_wait};
 use switchboard_raft::{
     Node, PartialSnapshot, RaftVote, ReceiveError, SnapshotFile, decode_vote, encode_vote,
 };
@@ -80,8 +80,7 @@ pub(super) async fn send(
     let number = snapshot.number();
     let request =
         v1::SnapshotOffsetRequest { hello: hello.clone(), group, sender_life: sender_run, number };
-    // Older releases lack `SnapshotOffset` and keep no partial snapshots, so an error means offset
-    // 0.
+    // Without an answer, the whole snapshot is sent.
     let offset = timeout(limits::PEER_CONNECT_TIMEOUT, client.snapshot_offset(request)).await;
     let offset = offset.ok().and_then(Result::ok).map_or(0, |offset| offset.into_inner().offset);
     let vote = encode_vote(&vote);

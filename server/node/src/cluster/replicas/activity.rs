@@ -7,7 +7,7 @@ use std::{collections::VecDeque, time::Instant};
 
 use parking_lot::Mutex;
 use switchboard_api::v1;
-use switchboard_engine::{CommandStatus, Reply};
+use switchboard_engine::{CommandStatus, internal::Reply};
 
 use crate::{latencies::LatencyCounts, limits::ACTIVITY_SECONDS};
 
@@ -126,7 +126,7 @@ impl RecentSeconds {
 mod tests {
     use std::time::Duration;
 
-    use switchboard_engine::AckReply;
+    use switchboard_engine::internal::AckReply;
 
     use super::*;
 

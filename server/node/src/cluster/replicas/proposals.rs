@@ -19,7 +19,8 @@ use bytes::Bytes;
 use futures::{FutureExt as _, future::MaybeDone};
 use switchboard_api::v1::ItemStatus;
 use switchboard_engine::{
-    Command, CommandStatus, GroupId, MessageKind, RaiseFormat, Reply, ValueKey,
+    CommandStatus, GroupId, MessageKind,
+    internal::{Command, FORMAT_OLDEST_SERVED, RaiseFormat, Reply, ValueKey},
 };
 use switchboard_raft::{
     Group, OverloadReason, Overloaded, PendingReplies, ProposeError, limits::OVERLOADED_RETRY_MAX,
@@ -114,6 +115,12 @@ fn stalls_alone(group: &Group, shards: &ShardTable) -> bool {
     let is_other = |other: &&Arc<Group>| other.id() != group.id() && other.is_leader();
     let mut others = shards.iter().flatten().filter(is_other).peekable();
     others.peek().is_none() || others.any(|other| !other.has_stalled())
+}
+
+/// False for a write that has come around the gate: from a node of the release before, from another
+/// cell, or on a stream that was opened earlier. The shard counts too, because the meta group may lag here.
+fn has_served_format(replicas: &Replicas, group: &Group) -> bool {
+    !replicas.is_rising() || group.shard().format() >= FORMAT_OLDEST_SERVED
 }
 
 /// Queues the cluster's format if a shard lacks it, so that it applies to the commands that follow.
@@ -228,7 +235,7 @@ impl<E: From<ProposalFailure> + Clone> BatchProposal<E> {
         };
         let mut refused = admission.refusal;
         for (group, positions, commands) in by_group.into_values() {
-            if batch.gives_up_on(group) {
+            if batch.gives_up_on(group) || !has_served_format(replicas, group) {
                 fail_items(&mut batch.replies, &positions, |_| ProposalFailure::UNAVAILABLE);
                 continue;
             }
@@ -360,7 +367,8 @@ fn fail_items<E: From<ProposalFailure>>(
 #[cfg(test)]
 mod tests {
     use switchboard_engine::{
-        AccessPolicy, DeviceId, Enqueue, EnqueueForDevices, EnqueueFromUser, MessageKind,
+        DeviceId, MessageKind,
+        internal::{AccessPolicy, Enqueue, EnqueueForDevices, EnqueueFromUser},
     };
 
     use super::*;

@@ -12,8 +12,9 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use serde_json::{Value, json};
 use switchboard_engine::{
-    AccessPolicy, Ack, DeviceId, Directory, Enqueue, Page,
-    directory::{DeviceSession, DeviceStatus, SenderRule, backend::*},
+    DeviceId, Directory,
+    directory::{DeviceSession, DeviceStatus, SenderRule},
+    internal::{AccessPolicy, Ack, Enqueue, Page, directory_backend::*},
 };
 use uuid::Uuid;
 
@@ -163,6 +164,10 @@ impl DirectoryBackend for PipedDirectory {
                 field(&self.call("devices", &user, json!({})).await, "devices");
             Ok(devices.iter().map(|device| lines::read_status(&user, device)).collect())
         })
+    }
+
+    fn purge(&self, _: DeviceId) -> DirectoryFuture<'_, u64> {
+        unreachable!("the pipe has no line for a purge")
     }
 
     fn unregister(&self, device: DeviceId) -> DirectoryFuture<'_, ()> {

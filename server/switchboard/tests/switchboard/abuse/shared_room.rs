@@ -4,7 +4,7 @@ use switchboard_api::device::v1::{
     KeyResponse, Send, error::Code, key_response::Response, server_frame::Frame,
 };
 use switchboard_api::v1::{DeviceRef, ItemStatus};
-use switchboard_engine::limits::REVOCATIONS_MAX;
+use switchboard_engine::internal::limits::REVOCATIONS_MAX;
 use switchboard_harness::wait_until;
 
 use super::frame_device::{count_until, message, new_id};

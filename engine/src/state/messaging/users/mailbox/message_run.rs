@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use super::UsageByKind;
-use crate::{MessageKind, state::messaging::users::QueuedMessage};
+use crate::{command::MessageKind, state::messaging::users::QueuedMessage};
 
 /// Bounds what a removal scans and shifts.
 const RUN_MESSAGES_MAX: usize = 64;

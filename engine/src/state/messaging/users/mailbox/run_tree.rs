@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::{UsageByKind, message_run::MessageRun};
-use crate::{MessageKind, state::messaging::users::QueuedMessage};
+use crate::{command::MessageKind, state::messaging::users::QueuedMessage};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RunTree {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use switchboard_engine::{CellMap, CellPhase, META_GROUP, ShardRange};
+use switchboard_engine::internal::{CellMap, CellPhase, META_GROUP, ShardRange};
 use switchboard_raft::planted_bugs::{self, PlantedBug};
 use switchboard_raft::simulation::restore_node;
 use switchboard_raft::{CellChange, Group, shard_of};

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use switchboard_engine::{Command, Expiry, FORMAT_DATES, GroupId, HandOverPhase, RaiseFormat};
+use switchboard_engine::{
+    Expiry, GroupId,
+    internal::{Command, FORMAT_OLDEST_SERVED, HandOverPhase, RaiseFormat},
+};
 use switchboard_raft::{CellChange, shard_of};
 
 use super::{CELLS, Simulation, run_with_cells, short_run};
@@ -20,7 +23,7 @@ impl Simulation {
         self.processes[3..6].iter().for_each(|process| process.clock.set_error_ms(error_ms));
         let shard = shard_of(KEY.as_bytes(), 2);
         let predecessor: GroupId = shard + 1;
-        self.commit(predecessor, &Command::RaiseFormat(RaiseFormat { to: FORMAT_DATES }))?;
+        self.commit(predecessor, &Command::RaiseFormat(RaiseFormat { to: FORMAT_OLDEST_SERVED }))?;
         let end_ms = self.time.true_unix_ms() + HOUR_MS / 2;
         self.put(predecessor, KEY, Expiry::AfterMs(HOUR_MS / 2))?;
         // The nodes read each other's new clocks.

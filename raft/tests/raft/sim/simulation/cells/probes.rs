@@ -5,7 +5,8 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use switchboard_engine::{
-    Command, Expiry, Reply, ValueKey, ValueOperation, ValueOutcome, WriteValue,
+    Expiry,
+    internal::{Command, Reply, ValueKey, ValueOperation, ValueOutcome, WriteValue},
 };
 use switchboard_raft::Group;
 

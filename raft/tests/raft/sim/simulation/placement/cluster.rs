@@ -6,8 +6,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use switchboard_controller::{Controller, PlacementLock};
-use switchboard_engine::fs::sim::SimFiles;
-use switchboard_engine::{FORMAT_INTENT, GroupId, META_GROUP, MetaState, NodeInfo, group_of_shard};
+use switchboard_engine::internal::fs::sim::SimFiles;
+use switchboard_engine::{
+    GroupId,
+    internal::{FORMAT_NEWEST, META_GROUP, MetaState, NodeInfo, group_of_shard},
+};
 use switchboard_raft::operator::{self, GroupMembers};
 use switchboard_raft::{Consistency, Group, NodeId};
 
@@ -40,7 +43,7 @@ impl<'a> ControlledCluster<'a> {
     pub(super) fn create(sim: &'a mut Simulation) -> Result<Self, Violation> {
         sim.create_cluster()?;
         sim.record_cluster()?;
-        let format = FORMAT_INTENT - sim.random.below(2) as u32;
+        let format = FORMAT_NEWEST - sim.random.below(2) as u32;
         sim.raise_cluster_format(format)?;
         for id in sim.node_count() + 1..=NODES {
             let mut spare = NodeProcess::new(id, sim.random.next(), &sim.time, &sim.network, &[]);

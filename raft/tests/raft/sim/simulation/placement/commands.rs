@@ -1,7 +1,7 @@
 //! The commands of an operator, as the leader of the meta group carries them out.
 
 use switchboard_controller::{Controller, PlacementError, checks};
-use switchboard_engine::{
+use switchboard_engine::internal::{
     BeginMoves, Command, NodeInfo, NodeState, ReadmitNode, ReplicaMove, SetNode, SetNodeState,
 };
 use switchboard_raft::{Group, NodeId};

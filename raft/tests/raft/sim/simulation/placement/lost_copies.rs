@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use switchboard_controller::planted_bugs::ELECTION_FORGETS_SILENCE;
-use switchboard_engine::{META_GROUP, MetaState, ReplicaMove, group_of_shard};
+use switchboard_engine::internal::{META_GROUP, MetaState, ReplicaMove, group_of_shard};
 use switchboard_raft::NodeId;
 
 use super::cluster::{ControlledCluster, NODES, SHARDS};
@@ -154,7 +154,7 @@ impl ControlledCluster<'_> {
             if leader.status().voters.contains(&moved.to) {
                 return Ok(());
             }
-            drop(leader.propose(vec![switchboard_engine::Command::Tick]));
+            drop(leader.propose(vec![switchboard_engine::internal::Command::Tick]));
             if elapsed_ms % 1_000 == 0 {
                 self.give(OperatorCommand::Move(moved));
             }

@@ -7,7 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use switchboard_engine::{Command, Expiry, GroupId, ValueKey, ValueOperation, WriteValue};
+use switchboard_engine::{
+    Expiry, GroupId,
+    internal::{Command, ValueKey, ValueOperation, WriteValue},
+};
 use switchboard_raft::{Consistency, Group, NodeId, Sickness};
 
 use super::super::{GROUPS, Simulation};

@@ -8,7 +8,10 @@ use std::{
 
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use switchboard_engine::{Ack, DeviceId, Session, StoredMessage, directory::backend::*};
+use switchboard_engine::{
+    DeviceId, Session,
+    internal::{Ack, StoredMessage, directory_backend::*},
+};
 use switchboard_harness::TIMEOUT;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -66,10 +69,7 @@ impl PipedConnection {
     /// Returns false if the connection has ended.
     pub(super) async fn ack(&self, ack: &Ack) -> bool {
         let (name, seq) = ack.seqs.first().map_or(("up_to", ack.up_to_seq), |seq| ("seq", *seq));
-        // The pipe answers a second acknowledgement with an error.
-        if self.unacknowledged.lock().remove(&seq).is_none() {
-            return true;
-        }
+        self.unacknowledged.lock().remove(&seq);
         self.unacknowledged.lock().retain(|seq, _| *seq > ack.up_to_seq);
         let line = json!({"type": "ack", "connection": self.number, name: seq.to_string()});
         let answer = self.ended.run_until_cancelled(self.link.call(line)).await;
@@ -132,7 +132,9 @@ impl GatewayBackend for PipedGateway {
     }
 
     fn claim(&self, claim: ConnectionClaim<'_>) -> DirectoryFuture<'_, ClaimResult> {
-        let ConnectionClaim { mut device, is_shared, connection_id: id, issued_at_ms, .. } = claim;
+        let ConnectionClaim { mut device, kind, connection_id: id, issued_at_ms, .. } = claim;
+        let is_shared = kind != ClaimKind::Exclusive;
+        let earlier_tab = (kind == ClaimKind::ResumedTab).then_some(device.device);
         let number = next_number();
         let connection = Arc::new(PipedConnection {
             number,
@@ -151,6 +153,7 @@ impl GatewayBackend for PipedGateway {
             "user": encode_name(&device.user),
             "device": if is_shared { 1 } else { device.device },
             "shared": is_shared,
+            "resume": earlier_tab,
             "issued_at_ms": issued_at_ms,
         });
         Box::pin(async move {
@@ -164,6 +167,7 @@ impl GatewayBackend for PipedGateway {
             }
             if is_shared {
                 device.device = field(&answer, "device");
+                assert_eq!(answer["resumed"], earlier_tab == Some(device.device), "{answer}");
             }
             connection.device.set(device.clone()).unwrap();
             self.connections.0.lock().insert(number, connection);

@@ -5,8 +5,9 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use switchboard_engine::{
-    ALL_DEVICES, DeviceId, MessageKind, Session, StoredMessage,
+    ALL_DEVICES, DeviceId, MessageKind, Session,
     directory::{DeviceSession, DeviceStatus},
+    internal::StoredMessage,
 };
 use uuid::Uuid;
 

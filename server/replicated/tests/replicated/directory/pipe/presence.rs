@@ -6,8 +6,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde_json::json;
 use switchboard_engine::{
-    DirectoryError,
-    directory::{DeviceSession, backend::*},
+    DirectoryError, directory::DeviceSession, internal::directory_backend::*,
 };
 
 use super::{

@@ -9,7 +9,7 @@
 
 use smallvec::SmallVec;
 
-use crate::device::Session;
+use crate::command::Session;
 
 /// The result of a command. Corresponds to `ItemStatus` in the gRPC API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -41,7 +41,7 @@ pub enum CommandStatus {
 pub enum Reply {
     /// The reply to every command that has no reply type of its own, such as `Init` and `Tick`.
     Done(CommandStatus),
-    /// The reply to `Claim`, `ClaimWithToken` or `ClaimShared`.
+    /// The reply to `Claim`, `ClaimWithToken`, `ClaimShared` or `ResumeTab`.
     Claimed(ClaimReply),
     /// The reply to `Release`.
     Released(ReleaseReply),
@@ -72,7 +72,7 @@ pub enum Reply {
     /// Nothing has changed, because another attempt of the same call came first. Holds the reply of
     /// that attempt, or an equivalent one. Observers of changes ignore it.
     Repeat(Box<Reply>),
-    /// The reply to a `ClaimShared` that the user's devices do not allow.
+    /// The reply to a `ClaimShared` or a `ResumeTab` that the user's devices do not allow.
     TabRefused(TabRefusal),
     /// The command has also ended tabs, whose gateways have to learn that.
     EndedTabs {
@@ -83,7 +83,7 @@ pub enum Reply {
     },
 }
 
-/// Why a user gets no new tab. Marks store these numbers.
+/// Why a user gets no tab. Marks store these numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[doc(hidden)]
 pub enum TabRefusal {
@@ -93,11 +93,13 @@ pub enum TabRefusal {
     UserHasKeys = 2,
     /// The user has the maximum number of devices, and none of them is a tab.
     TooManyDevices = 3,
+    /// The tab to resume is unknown, has expired, was revoked, or has missed a message.
+    NotResumable = 4,
 }
 
 impl TabRefusal {
     pub(crate) fn from_number(number: u64) -> Option<Self> {
-        let all = [Self::NumberTaken, Self::UserHasKeys, Self::TooManyDevices];
+        let all = [Self::NumberTaken, Self::UserHasKeys, Self::TooManyDevices, Self::NotResumable];
         all.into_iter().find(|refusal| *refusal as u64 == number)
     }
 }
@@ -261,7 +263,7 @@ pub struct KeyClaimReply {
     pub key: Option<ClaimedKey>,
 }
 
-/// Identifies one of the keys that [`Shard::published_keys`](crate::Shard::published_keys) returns.
+/// Identifies one of the keys that [`Shard::published_keys`](crate::shard::Shard::published_keys) returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClaimedKey {
     /// The position at which the keys were published. If the device has published new keys since

@@ -11,8 +11,7 @@ use crate::{
 /// Number of corrections of the date that a group remembers.
 const DATE_CORRECTIONS_MAX: usize = 16;
 
-/// Sets how far log time is ahead of the date. No time passes, so no lifetime changes. A cluster
-/// needs [`FORMAT_DATES`](crate::FORMAT_DATES).
+/// Sets how far log time is ahead of the date. No time passes, so no lifetime changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CorrectDate {
     /// Log time minus Unix time, in milliseconds.
@@ -162,8 +161,8 @@ mod tests {
 
     #[test]
     fn the_bytes_of_a_correction_stay() {
-        let mut builder = crate::EntryBuilder::with_capacity(1, 0);
-        builder.push(&crate::Command::CorrectDate(CorrectDate { offset_ms: -2 })).unwrap();
+        let mut builder = crate::command::EntryBuilder::with_capacity(1, 0);
+        builder.push(&crate::command::Command::CorrectDate(CorrectDate { offset_ms: -2 })).unwrap();
         assert!(builder.finish().ends_with(&[1, 0, 5, 254, 255, 255, 255, 255, 255, 255, 255]));
     }
 

@@ -3,9 +3,11 @@
 use bytes::{BufMut, BytesMut};
 
 use crate::{
-    GroupId, KeyRouting, Position, ShardRange,
     codec::{ByteReader, DecodeError, put_bytes_with_u16_len, put_count, put_strings},
     limits::{ADDRESS_BYTES_MAX, CELLS_MAX, NAME_BYTES_MAX, SHARDS_MAX},
+    log::{GroupId, Position},
+    state::ShardRange,
+    value::KeyRouting,
 };
 
 /// The place of a cell in [`CellMap::cells`].
@@ -167,8 +169,7 @@ impl CellMap {
         self.remaining().filter(|(id, _)| *id != self.own)
     }
 
-    /// The ids of the removed cells. A map that has any needs
-    /// [`FORMAT_CELL_REMOVAL`](crate::FORMAT_CELL_REMOVAL).
+    /// The ids of the removed cells.
     #[must_use]
     pub fn removed(&self) -> Vec<CellId> {
         let removed = (0..=CellId::MAX).zip(&self.cells).filter(|(_, it)| it.is_removed);

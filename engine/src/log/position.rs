@@ -40,7 +40,7 @@ const PERIODS_BEFORE_GENERATIONS: u64 = 88;
 /// The position of a command: generation, log index, and place in the entry. 0 means no position.
 ///
 /// ```
-/// use switchboard_engine::Position;
+/// use switchboard_engine::internal::Position;
 /// let position = Position::new(1, 42, 7).expect("in range");
 /// assert_eq!((position.generation(), position.index(), position.place()), (1, 42, 7));
 /// assert!(position < Position::new(1, 43, 0).expect("in range"));
@@ -74,7 +74,7 @@ impl Position {
     /// result is in the generation after `last`.
     ///
     /// ```
-    /// use switchboard_engine::Position;
+    /// use switchboard_engine::internal::Position;
     /// let monday = Position::new(0, 5_000, 0).expect("in range");
     /// let first = Position::after_restore(monday, 1_800_000_000_000);
     /// let second = Position::after_restore(monday, 1_800_000_060_000);

@@ -18,9 +18,9 @@
 use std::time::Duration;
 
 use crate::{
-    dates::{Calendar, CorrectDate},
     limits::{CLOCK_DRIFT_MAX_PART, CLOCK_JUMP_MAX_MS, LEAP_FOLLOWED_MS_MAX, STAMP_PACE_MIN_MS},
     planted,
+    time::{Calendar, CorrectDate},
 };
 
 #[cfg(test)]

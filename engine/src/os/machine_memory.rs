@@ -51,7 +51,7 @@ impl MemorySample {
         self.room_for_values().is_some_and(|room_bytes| self.value_bytes > room_bytes)
     }
 
-    /// `hole_bytes` is the sum of [`Shard::value_hole_bytes`](crate::Shard::value_hole_bytes).
+    /// `hole_bytes` is the sum of [`Shard::value_hole_bytes`](crate::shard::Shard::value_hole_bytes).
     #[must_use]
     pub fn is_defragmentation_due(self, hole_bytes: u64) -> bool {
         let divisor = if self.is_almost_full() { URGENT_HOLES_DIVISOR } else { HOLES_DIVISOR };

@@ -61,20 +61,20 @@ impl ShardRange {
 
     /// The group that gets the upper half when this range is split.
     #[must_use]
-    pub fn successor_group(self) -> crate::GroupId {
+    pub fn successor_group(self) -> crate::log::GroupId {
         self.0 + 1
     }
 
     /// The group of this range in the cell that gets it with this version of its owner. No id is used
     /// twice, so a replica from an earlier stay is never taken for a current one. `None` after 524,287 moves.
     #[must_use]
-    pub fn group_at_version(self, version: u32) -> Option<crate::GroupId> {
+    pub fn group_at_version(self, version: u32) -> Option<crate::log::GroupId> {
         Some(version.checked_mul(2 * SHARDS_MAX)? + self.0)
     }
 
     /// The inverse of [`Self::group_at_version`]. `None` for a group that no move has created.
     #[must_use]
-    pub fn of_moved_group(group: crate::GroupId) -> Option<(Self, u32)> {
+    pub fn of_moved_group(group: crate::log::GroupId) -> Option<(Self, u32)> {
         let range = group % (2 * SHARDS_MAX);
         let version = group / (2 * SHARDS_MAX);
         (range > 0 && version > 0).then_some((Self(range), version))
@@ -82,7 +82,7 @@ impl ShardRange {
 
     /// The range whose split or move creates this group.
     #[must_use]
-    pub fn of_successor(group: crate::GroupId) -> Option<Self> {
+    pub fn of_successor(group: crate::log::GroupId) -> Option<Self> {
         let split = (2..=SHARDS_MAX).contains(&group).then(|| Self(group - 1));
         split.or(Self::of_moved_group(group).map(|(range, _)| range))
     }

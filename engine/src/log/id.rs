@@ -46,7 +46,7 @@ impl fmt::Display for LogId {
 pub const META_GROUP: GroupId = 0;
 
 /// The group of a shard in a cluster that was never split. For any cluster, see
-/// [`MetaState::group_of`](crate::MetaState::group_of).
+/// [`MetaState::group_of`](crate::state::MetaState::group_of).
 pub const fn group_of_shard(shard: u32) -> GroupId {
     shard.saturating_add(1)
 }
@@ -56,7 +56,7 @@ pub const fn group_of_shard(shard: u32) -> GroupId {
 pub enum EntryPayload {
     /// No content: the first entry of a new leader.
     Blank,
-    /// Commands, encoded by [`EntryBuilder`](crate::EntryBuilder). The log does not decode them.
+    /// Commands, encoded by [`EntryBuilder`](crate::command::EntryBuilder). The log does not decode them.
     Commands(Bytes),
     /// A membership of the group, encoded by the replication layer. The engine does not decode it.
     Membership(Bytes),

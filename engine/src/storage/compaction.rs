@@ -20,9 +20,10 @@
 use std::{sync::Arc, time::Duration};
 
 use crate::{
-    Clock, Shard,
     limits::{COMPACTION_AFTER_OPEN, COMPACTION_DELAY_ROUNDS, COMPACTION_INTERVAL},
     log::{Log, SpaceLevel},
+    shard::Shard,
+    time::Clock,
 };
 
 /// The pause after a compaction is this many times as long as the compaction.

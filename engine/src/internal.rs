@@ -1,0 +1,83 @@
+//! What the other crates of Switchboard need of the engine. Any release may change it.
+
+pub use crate::{
+    command::{
+        AccessChange, AccessCommand, AccessMark, AccessPolicy, Ack, AckReply, AddApiKey, ApiKeyId,
+        BeginMoves, BudgetCharge, CancelClaim, CellCommand, CellGateways, Claim, ClaimKey,
+        ClaimReply, ClaimWithToken, ClaimedKey, Command, DeviceEnqueueReply, EndIncarnation,
+        EndMove, Enqueue, EnqueueForDevices, EnqueueFromUser, EnqueueReply, EntryBuilder,
+        EntryReader, Erase, FieldAction, ForgetPushToken, GatewayKind, HandOverCommand, Init,
+        InitCluster, KeyClaimReply, MarkId, MarkedCommand, MoveEnd, MoveStep, NO_PUSH_TOKEN,
+        NodeState, NoteMove, PlacementIntent, PublishKeys, Purge, PurgeReply, PushError,
+        RaiseFormat, ReadmitNode, RegisterGateway, RegisterReply, Release, ReleaseReply,
+        RemoveApiKey, ReplicaMove, Reply, RequireFormat, ResumeTab, Revoke, RevokeReply,
+        SetDeviceList, SetListedDevices, SetNode, SetNodeState, SetPlacement, SplitCommand,
+        StepEffects, Sweep, SweepReply, TabRefusal, Unregister, UnregisterReply, ValueBatch,
+        ValueCondition, ValueOperation, ValueOutcome, ValueReply, WriteValue,
+    },
+    format::{
+        FORMAT_NEWEST, FORMAT_OLDEST, FORMAT_OLDEST_SERVED, FormatFeature, Formats, replayed,
+    },
+    fs::read_pool,
+    log::{EntryPayload, META_GROUP, Position, gather, group_of_shard},
+    os::{MachineMemory, MemorySample},
+    shard::{
+        ChangeQueue, ChangeQueueOptions, ExportHeader, Page, PendingStateHash, PublishedKeys,
+        Restoration, Shard, ShardOptions, SharedChangeLimit, StoredMessage,
+    },
+    state::{
+        AccessMarks, AccessStatus, ActiveMove, ApiKeyInfo, CellId, CellInfo, CellMap, CellMove,
+        CellPhase, ClusterInfo, CompactUserPresence, DeviceSessions, GatewayInfo, HandOver,
+        HandOverPhase, LoginStatus, MailboxHistory, MetaState, NodeInfo, NodeRole, Placement,
+        PublishedKeyStatus, RevokedSessions, SenderAccess, SessionRecord, ShardOwner, ShardRange,
+        ShardSplit, StoredReport, UserPresence, ValueDraft, ValuePage, ValueSubscription,
+        parse_integer,
+    },
+    storage::{
+        backup, checkpoint::CheckpointMeta, compaction::CompactionSchedule, hold_data_dir, owner,
+        scrub, sections::SectionError,
+    },
+    store::{BackendFuture, StoreCommands, UpdateTurn, UpdateTurns, ValueBackend, store_format},
+    time::{Calendar, CorrectDate, suspended_time, timekeeper},
+    value::{KeyRouting, NamespaceStats, ValueKey},
+};
+
+pub mod budget {
+    pub use crate::budget::*;
+}
+
+pub mod codec {
+    pub use crate::codec::*;
+}
+
+pub mod command {
+    pub use crate::command::*;
+}
+
+pub mod directory_backend {
+    pub use crate::store::directory::backend::*;
+}
+
+pub mod fs {
+    pub use crate::fs::*;
+}
+
+pub mod limits {
+    pub use crate::limits::*;
+}
+
+pub mod log {
+    pub use crate::log::*;
+}
+
+pub mod os {
+    pub use crate::os::*;
+}
+
+pub mod planted {
+    pub use crate::planted::*;
+}
+
+pub mod steps {
+    pub use crate::steps::*;
+}
