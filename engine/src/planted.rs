@@ -99,3 +99,5 @@ pub const COPY_OWNS_FILES: PlantedBug = PlantedBug("copy-owns-files");
 pub const BACKUP_NOT_NOTED: PlantedBug = PlantedBug("backup-not-noted");
 /// A call other than a claim runs again although it has a mark.
 pub const NO_MARKS: PlantedBug = PlantedBug("no-marks");
+/// A connection hands a pushed message out although an earlier one is missing.
+pub const PUSH_SKIPS_MESSAGES: PlantedBug = PlantedBug("push-skips-messages");

@@ -33,9 +33,9 @@ use switchboard_engine::{
     internal::{
         AccessPolicy, Ack, Enqueue, Page,
         directory_backend::{
-            ConnectionTable, DirectoryBackend, DirectoryFuture, EnqueueResult, FetchedPage,
-            FetchedPages, GatewayBackend, LocalGateways, PURGE_REASON, PageRequest,
-            PresenceBackend,
+            AckTiming, ConnectionTable, DirectoryBackend, DirectoryFuture, EnqueueResult,
+            FetchedPage, FetchedPages, GatewayBackend, LocalGateways, PURGE_REASON, PageRequest,
+            PresenceBackend, device_status, open_directory,
         },
     },
 };
@@ -55,6 +55,9 @@ use crate::{
     retries::RetryPolicy::{IfNotExecuted, WhenSlow},
 };
 
+/// How long the store may keep an acknowledgement that need not be committed at once.
+const ACK_WAIT_MAX: Duration = Duration::from_millis(5);
+
 impl Client {
     /// The session directory and the offline queue, with the calls that an embedded and a replicated
     /// store have too.
@@ -67,19 +70,7 @@ impl Client {
         let backend = shared.as_ref().and_then(Weak::upgrade);
         let backend = backend.unwrap_or_else(|| Arc::new(RemoteDirectory::start(self)));
         *shared = Some(Arc::downgrade(&backend));
-        Directory::new(backend)
-    }
-
-    /// Closes the gateways of [`Self::directory`], and waits until they have deregistered.
-    #[doc(hidden)]
-    pub async fn close_gateways(&self) {
-        let core = self.core();
-        let backend = core.directory.lock().as_ref().and_then(Weak::upgrade);
-        if let Some(backend) = backend {
-            backend.gateways().close_all();
-        }
-        core.gateway_tasks.close();
-        core.gateway_tasks.wait().await;
+        open_directory(backend)
     }
 }
 
@@ -112,8 +103,8 @@ impl RemoteDirectory {
             let request_id = new_request_id();
             let attempt = || async {
                 let items = vec![change.clone()];
-                let results =
-                    self.store.client.change_access_with_id(items, request_id.clone()).await?;
+                let request = v1::ChangeAccessRequest { items, request_id: request_id.clone() };
+                let results = self.store.client.change_access(request).await?;
                 check_answered(take_only_result(results)?.status())
             };
             match self.store.repeat(attempt).await? {
@@ -204,14 +195,17 @@ impl DirectoryBackend for RemoteDirectory {
         Box::pin(async move { fetch.await.map_err(|_| DirectoryError::Closed)? })
     }
 
-    fn ack(&self, ack: Ack) -> DirectoryFuture<'_, bool> {
+    fn ack(&self, ack: Ack, timing: AckTiming) -> DirectoryFuture<'_, bool> {
         let Ack { device, epoch, up_to_seq, seqs } = ack;
         Box::pin(async move {
             let attempt = || async {
                 let queues = self.store.client.core().queues_for(&device.user);
                 let device = Some(encode_device(device.clone()));
                 let ack = ack_request::Item { device, epoch, up_to_seq, seqs: seqs.clone() };
-                let ticket = queues.acks.push_item(Duration::ZERO, ack)?;
+                let ticket = match timing {
+                    AckTiming::AtOnce => queues.acks.push_item(Duration::ZERO, ack)?,
+                    AckTiming::WithNextWrite => queues.waiting_acks.push_item(ACK_WAIT_MAX, ack)?,
+                };
                 check_answered(ticket.wait_for_result().await?.status())
             };
             match self.store.repeat_queued(attempt).await? {
@@ -310,7 +304,7 @@ async fn list_devices(client: &Client, user: &Bytes) -> Result<Vec<DeviceStatus>
     let mut statuses = Vec::new();
     for (device, stat) in devices.into_iter().zip(response.await?.results) {
         check_answered(stat.status())?;
-        statuses.push(DeviceStatus::new(device, stat.connected, stat.last_seen_ms, stat.messages));
+        statuses.push(device_status(device, stat.connected, stat.last_seen_ms, stat.messages));
     }
     Ok(statuses)
 }

@@ -9,6 +9,7 @@
 //! | blocking | on its own thread | on its own thread | on its own thread |
 //! | async | on the commit thread | on its own thread | on the read pool |
 
+mod ack_batch;
 mod gateway;
 
 use std::{
@@ -27,16 +28,20 @@ use futures_util::{
 };
 use parking_lot::RecursiveRwLock;
 
-use self::gateway::EmbeddedGateway;
+use self::{
+    ack_batch::{OpenAckBatch, commit_ack},
+    gateway::EmbeddedGateway,
+};
 use super::{
     CommitMode, StoreError,
     committer::Committer,
     directory::{
         DeviceSession, DeviceStatus, Directory, DirectoryError, SenderRule,
         backend::{
-            ChangedUsers, ConnectionTable, DirectoryBackend, DirectoryFuture, EnqueueResult,
-            FetchedPage, FetchedPages, GatewayBackend, LocalGateways, PURGE_REASON, PageLimits,
-            PageRequest, PresenceBackend,
+            AckTiming, ChangedUsers, ConnectionTable, DirectoryBackend, DirectoryFuture,
+            EnqueueResult, FetchedPage, FetchedPages, GatewayBackend, LocalGateways, PURGE_REASON,
+            PageLimits, PageRequest, PresenceBackend, device_session, device_status,
+            open_directory,
         },
     },
     process::OwnerProcess,
@@ -82,6 +87,7 @@ struct SharedDirectory {
     is_closing: AtomicBool,
     /// True once the sessions of earlier runs are removed. The lock is held during the removal.
     is_swept: Mutex<bool>,
+    ack_batch: OpenAckBatch,
 }
 
 impl EmbeddedDirectory {
@@ -92,12 +98,13 @@ impl EmbeddedDirectory {
             committer: RecursiveRwLock::new(Some(committer)),
             is_closing: AtomicBool::new(false),
             is_swept: Mutex::new(false),
+            ack_batch: OpenAckBatch::default(),
         });
         Self { style: CallStyle::Blocking, shared, owner, listeners, clock }
     }
 
     pub(super) fn to_directory(&self, style: CallStyle) -> Directory {
-        Directory::new(Arc::new(Self { style, ..self.clone() }))
+        open_directory(Arc::new(Self { style, ..self.clone() }))
     }
 
     /// Removes the sessions of earlier runs, which a snapshot would show as connected. A failure does
@@ -325,7 +332,10 @@ impl DirectoryBackend for EmbeddedDirectory {
         self.read(try_read, |shard| shard.measure_page(&device, bounds), read)
     }
 
-    fn ack(&self, ack: Ack) -> DirectoryFuture<'_, bool> {
+    fn ack(&self, ack: Ack, _: AckTiming) -> DirectoryFuture<'_, bool> {
+        if self.style == CallStyle::Async {
+            return Box::pin(commit_ack(self, ack));
+        }
         Box::pin(async move {
             match self.submit(vec![Command::Ack(ack)]).await? {
                 Reply::Acked(acked) => Ok(acked.status == CommandStatus::Ok),
@@ -436,7 +446,7 @@ impl PresenceBackend for EmbeddedDirectory {
     fn read_sessions(&self, user: &Bytes) -> Result<Vec<DeviceSession>, DirectoryError> {
         let with_name = |session: Session| {
             let gateway = self.listeners.find_gateway_name(&session)?;
-            Some(DeviceSession::new(session, gateway))
+            Some(device_session(session, gateway))
         };
         let sessions =
             self.with_committer(|committer| Ok(committer.shard.locate(user).sessions))?;
@@ -469,7 +479,7 @@ fn describe_devices(
         let is_connected = sessions.iter().any(|it| listeners.find_gateway_name(it).is_some());
         let messages = shard.stat_at(&device, now_ms).messages;
         let last_seen_ms = shard.last_seen_ms(&device);
-        statuses.push(DeviceStatus::new(device, is_connected, last_seen_ms, messages));
+        statuses.push(device_status(device, is_connected, last_seen_ms, messages));
     }
     statuses
 }

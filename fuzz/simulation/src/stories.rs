@@ -18,6 +18,7 @@ mod side_cluster;
 mod slow_clients;
 mod tabs;
 mod two_clusters;
+mod wake_ups;
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -82,8 +83,12 @@ pub(crate) const STORIES: &[Story] = &[
     story!("late-login-at-a-new-leader", Short, App, own_gateway::visit),
     story!("gateway-cannot-reach-the-leader", Short, App, own_gateway::keep_writing),
     story!("conversation", Short, App, own_gateway::converse),
+    story!("pushed-messages", Short, App, own_gateway::receive_pushes),
     story!("watched-friend", Short, App, own_gateway::watch_friend),
     story!("tabs", Short, App, tabs::read_in_several_tabs),
+    story!("resumed-tab", Short, App, tabs::resume_a_tab),
+    story!("phone-in-a-tunnel", Short, App, wake_ups::leave_app),
+    story!("device-loses-its-connection", Short, Outside, wake_ups::leave_gateway),
     story!("operator-reads-the-load", Short, App, operator::read_load),
     story!("device-visits", Short, Outside, devices::visit),
     story!("device-changes-gateway", Short, Outside, devices::change_gateway),

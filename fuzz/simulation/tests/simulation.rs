@@ -84,6 +84,12 @@ fn a_late_login_at_a_new_leader_is_found() {
 }
 
 #[test]
+fn a_push_that_overtakes_an_unfetched_message_is_found() {
+    let arguments = "--seconds=2 --faults=transfer --stories=pushed-messages";
+    assert_found("push-skips-messages", arguments, "arrives in the place of");
+}
+
+#[test]
 fn a_gateway_that_keeps_asking_an_unreachable_leader_is_found() {
     let arguments =
         "--seed=6 --seconds=12 --faults=clients-link --stories=gateway-cannot-reach-the-leader";
@@ -112,6 +118,12 @@ fn a_client_that_takes_every_answer_for_service_is_found() {
 fn a_node_that_cuts_a_steady_upload_is_found() {
     let arguments = "--seconds=28 --faults=transfer --stories=slow-upload";
     assert_found("progress-ignored", arguments, "a steady client is cut");
+}
+
+#[test]
+fn a_wake_up_that_is_lost_with_its_chat_process_is_found() {
+    let arguments = "--seconds=5 --faults=killed-chat --stories=phone-in-a-tunnel";
+    assert_found("wake-up-not-repeated", arguments, "is not woken");
 }
 
 #[test]

@@ -12,18 +12,19 @@ use bytes::Bytes;
 use futures::stream;
 use parking_lot::Mutex;
 use prost::Message as _;
+use switchboard_api::limits::ROUTE_ITEMS_MAX;
 use switchboard_api::v1::{
-    ConnectionChange, EnqueueRequest, EnqueueResponse, ReportConnectionsRequest, RouteRequest,
-    StoredMessage, chat_service_client::ChatServiceClient,
+    ConnectionChange, DeviceRef, EnqueueRequest, EnqueueResponse, ReportConnectionsRequest,
+    RouteRequest, StoredMessage, WakeUpRequest, chat_service_client::ChatServiceClient,
     connection_event_service_client::ConnectionEventServiceClient, enqueue_request::Item,
-    route_response,
+    route_response, wake_up_service_client::WakeUpServiceClient,
 };
 use switchboard_engine::internal::{GatewayInfo, GatewayKind};
 use switchboard_node::Replicas;
 use switchboard_service::Shutdown;
 use switchboard_transport::{Credentials, KeepAlive, SharedConnection, endpoint};
 use tokio::{sync::mpsc, time::timeout};
-use tonic::{Status, transport::Channel};
+use tonic::{Code, Status, transport::Channel};
 
 use crate::limits;
 
@@ -149,6 +150,28 @@ impl ChatProcesses {
     ) -> Result<bool, Status> {
         let mut chat = ConnectionEventServiceClient::new(self.get_or_open_channel(address)?);
         Ok(chat.report(ReportConnectionsRequest { changes }).await?.into_inner().has_webhook)
+    }
+
+    /// Waits until a chat process has woken the devices. Returns false if it sends no wake-ups. A busy
+    /// process waits for room, so only the pings of the connection bound the wait.
+    pub(crate) async fn wake_up(
+        &self,
+        address: &str,
+        devices: Vec<DeviceRef>,
+    ) -> Result<bool, Status> {
+        let mut chat = WakeUpServiceClient::new(self.get_or_open_channel(address)?);
+        match chat.wake_up(WakeUpRequest { devices: devices.clone() }).await {
+            Ok(response) => Ok(response.into_inner().sends_wake_ups),
+            // A chat process of release 0.8.0 takes the devices as from a gateway.
+            Err(error) if error.code() == Code::Unimplemented => {
+                for part in devices.chunks(ROUTE_ITEMS_MAX) {
+                    let request = RouteRequest { disconnected: part.to_vec(), ..<_>::default() };
+                    self.route(address, request).await?;
+                }
+                Ok(true)
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// The incarnation and the address of each live chat process. Closes the connections to all others.

@@ -50,11 +50,6 @@ rpc_table! {
     }
     ClaimService::Cancel for [Gateway, Operator] {
         check: check_batch(&request, request.items.len()),
-        check: store.sessions.check_cancelling_possible(),
-        serve: {
-            let answer = store.answer_by_leaders(request, caller.patience).await;
-            answer.map_err(errors::explain_unknown_cancellation)
-        },
         forward: CancelClaim,
         split: CancelClaimRequest.items[v1::cancel_claim_request::Item] => cancel_claim_response,
         by: |item| user_of(&item.device),
@@ -227,7 +222,6 @@ rpc_table! {
     // Revoking the logins of users, and erasing users.
     UserService::Revoke for [Operator] {
         check: check_batch(&request, request.devices.len()),
-        check: store.revocations.check_revocations_possible(),
         check: valid(validate::request_id(&request.request_id)),
         forward: Revoke,
         split: RevokeRequest.devices[v1::DeviceRef] => revoke_response,
@@ -237,7 +231,6 @@ rpc_table! {
     }
     UserService::Erase for [Operator] {
         check: check_batch(&request, request.users.len()),
-        check: store.revocations.check_revocations_possible(),
         check: valid(validate::request_id(&request.request_id)),
         forward: Erase,
         split: EraseRequest.users[bytes::Bytes] => erase_response,
@@ -249,7 +242,6 @@ rpc_table! {
     // The public keys with which devices encrypt messages for each other.
     KeyService::Publish for [Gateway, Operator] {
         check: valid(validate::publish_keys(&request)),
-        check: store.replicas.check_format_supports_keys(),
         check: valid(validate::request_id(&request.request_id)),
         forward: PublishKeys,
         to: UserLeader(user_of(&request.device)),
@@ -258,7 +250,6 @@ rpc_table! {
     }
     KeyService::Claim for [Gateway, Operator] {
         check: valid(validate::claim_keys(&request)),
-        check: store.replicas.check_format_supports_keys(),
         forward: ClaimKeys,
         to: UserLeader(&request.user),
         hold: HoldRule::ONCE,
@@ -266,7 +257,6 @@ rpc_table! {
     }
     KeyService::Devices for [Gateway, Operator] {
         check: valid(validate::user(&request.user)),
-        check: store.replicas.check_format_supports_keys(),
         forward: Devices,
         to: UserLeader(&request.user),
         hold: HoldRule::REPEAT,
@@ -274,7 +264,6 @@ rpc_table! {
     }
     KeyService::Remove for [Gateway, Operator] {
         check: valid(validate::remove_device(&request)),
-        check: store.replicas.check_format_supports_keys(),
         check: valid(validate::request_id(&request.request_id)),
         forward: RemoveDevice,
         to: UserLeader(user_of(&request.device)),
@@ -290,7 +279,6 @@ rpc_table! {
             "Change without `is_from_device`",
         ),
         check: check_batch(&request, request.items.len()),
-        check: store.replicas.check_format_supports_access(),
         check: valid(validate::request_id(&request.request_id)),
         forward: ChangeAccess,
         split: ChangeAccessRequest.items[v1::change_access_request::Item] => change_access_response,
@@ -300,7 +288,6 @@ rpc_table! {
     }
     AccessService::Get for [Gateway, Operator] {
         check: valid(validate::user(&request.user)),
-        check: store.replicas.check_format_supports_access(),
         forward: GetAccess,
         to: UserLeader(&request.user),
         hold: HoldRule::REPEAT,
@@ -308,7 +295,6 @@ rpc_table! {
     }
     AccessService::Check for [Gateway, Operator] {
         check: check_batch(&request, request.items.len()),
-        check: store.replicas.check_format_supports_access(),
         forward: CheckAccess,
         split: CheckAccessRequest.items[v1::check_access_request::Item] => check_access_response,
         by: |item| &item.user,
@@ -317,7 +303,6 @@ rpc_table! {
     }
     AccessService::Charge for [Gateway, Operator] {
         check: check_batch(&request, request.items.len()),
-        check: store.replicas.check_format_supports_access(),
         check: valid(validate::request_id(&request.request_id)),
         forward: Charge,
         split: ChargeRequest.items[v1::charge_request::Item] => charge_response,
@@ -328,7 +313,6 @@ rpc_table! {
 
     // Users report messages, and the back end collects the reports.
     ReportService::Submit for [Gateway, Operator] {
-        check: store.replicas.check_format_supports_access(),
         check: valid(validate::request_id(&request.request_id)),
         forward: SubmitReport,
         to: UserLeader(request.report.as_ref().map_or(&[], |report| &report.reporter)),
@@ -336,14 +320,12 @@ rpc_table! {
         answer: reports::submit_report(&store.replicas, request).await,
     }
     ReportService::List for [Operator] {
-        check: store.replicas.check_format_supports_access(),
         serve: reports::list_reports_of_shard(&store.replicas, &store.forwarder, request).await,
         forward: ListReports,
         to: ShardLeader(request.shard),
         answer: reports::read_reports(&store.replicas, request).await,
     }
     ReportService::Remove for [Operator] {
-        check: store.replicas.check_format_supports_access(),
         check: valid(validate::request_id(&request.request_id)),
         forward: RemoveReport,
         to: UserLeader(&request.reporter),
@@ -352,7 +334,7 @@ rpc_table! {
     }
 
     // New messages and ended sessions.
-    GatewayEventService::Watch for [Node, Gateway, Operator] {
+    GatewayEventService::Watch as Undecoded for [Node, Gateway, Operator] {
         serve: store.gateway_events.watch_gateway(request).await,
     }
     GatewayEventService::Changes for [Gateway, Operator] {
@@ -365,7 +347,11 @@ rpc_table! {
     }
 
     [between nodes] {
-        ReportedEntries => Ok::<_, Status>(store.connection_feed.describe_progress(request.group)),
+        ReportedEntries => Ok::<_, Status>(if request.is_about_wake_ups {
+            store.wake_ups.describe_progress(request.group)
+        } else {
+            store.connection_events.describe_progress(request.group)
+        }),
     }
 }
 
@@ -423,14 +409,15 @@ pub fn offer_calls(store: &Arc<Messaging>, local: &InProcessNetwork) {
     store.offer_enqueue_streams_in(local);
     let weak = Arc::downgrade(store);
     local.offer(&store.replicas.raft().options().address, move |request: AnyMessage| {
-        let store = weak.upgrade().filter(|store| !store.shutdown.is_triggered())?;
+        let store = weak.upgrade()?;
+        // The call then goes by gRPC, which refuses or holds it.
+        if store.shutdown.is_triggered() || store.replicas.is_rising() {
+            return None;
+        }
         answer_local_batch::<v1::AckRequest>(&store, "Ack", &request)
             .or_else(|| answer_local_batch::<v1::ClaimRequest>(&store, "Claim", &request))
             .or_else(|| answer_local_batch::<v1::ReleaseRequest>(&store, "Release", &request))
-            .or_else(|| {
-                store.replicas.check_format_supports_access().ok()?;
-                answer_local_batch::<v1::ChargeRequest>(&store, "Charge", &request)
-            })
+            .or_else(|| answer_local_batch::<v1::ChargeRequest>(&store, "Charge", &request))
             .or_else(|| answer_local_fetch(store, &request))
     });
 }

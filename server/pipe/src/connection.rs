@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use switchboard_engine::{
     DirectoryError,
     directory::{Connection, Gateway, SendOutcome},
+    internal::directory_backend::{AckTiming, WindowedConnection as _},
 };
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
@@ -33,6 +34,8 @@ use crate::{
 
 /// The releases in flight. At the end of the input, all connections close at once.
 const RELEASES_MAX: usize = 4_096;
+/// Acks may wait for another write if they are for at most this part of the window.
+const WAITING_ACKS_DIVISOR: usize = 16;
 
 /// Bounds the calls that all connections have in flight.
 pub(crate) struct CallTurns {
@@ -72,7 +75,8 @@ impl PipeConnection {
         };
         drop(memory);
         let device = is_shared.then(|| connection.device().device);
-        self.output.push(&PipeEvent::Connected { connection: self.number, device });
+        let resumed = is_shared.then(|| connection.is_resumed());
+        self.output.push(&PipeEvent::Connected { connection: self.number, device, resumed });
         if let Err(cause) = self.relay(&connection, wants_receipts).await {
             return self.end(cause);
         }
@@ -144,33 +148,59 @@ impl PipeConnection {
 
     async fn ack_all(&self, connection: &Connection) -> Result<(), FailureCause> {
         while let Some(group) = self.queues.wait(ConnectionQueues::take_acks).await {
-            let acks = group.into_iter().map(|ack| self.ack(connection, ack));
-            Box::pin(try_join_all(acks)).await?;
+            Box::pin(self.ack_group(connection, group)).await?;
         }
         Ok(())
     }
 
-    async fn ack(&self, connection: &Connection, ack: QueuedAck) -> Result<(), DirectoryError> {
-        match ack.target {
-            AckTarget::Seq(seq) => connection.ack_seq(seq).await?,
-            AckTarget::UpTo(seq) => connection.ack_seqs_up_to(seq).await?,
-        }
-        if let Some(request) = ack.request {
+    async fn ack_group(
+        &self,
+        connection: &Connection,
+        group: Vec<QueuedAck>,
+    ) -> Result<(), DirectoryError> {
+        let targets = group.iter().filter_map(QueuedAck::target);
+        let timing = self.choose_timing(&group);
+        let removals = Vec::from_iter(targets.map(|it| remove_messages(connection, it, timing)));
+        try_join_all(removals).await?;
+        for request in group.iter().filter_map(QueuedAck::request) {
             self.output.push(&PipeEvent::Done { request });
         }
         Ok(())
     }
+
+    /// At a steady load, every second commit would be for acks alone, and sends would wait behind it.
+    /// So acks wait for the next send, unless the gateway or the window waits for them.
+    fn choose_timing(&self, group: &[QueuedAck]) -> AckTiming {
+        let is_small = group.len() <= self.window / WAITING_ACKS_DIVISOR;
+        let is_awaited = group.iter().any(|ack| ack.request().is_some());
+        if is_small && !is_awaited { AckTiming::WithNextWrite } else { AckTiming::AtOnce }
+    }
+}
+
+async fn remove_messages(
+    connection: &Connection,
+    target: AckTarget,
+    timing: AckTiming,
+) -> Result<(), DirectoryError> {
+    match target {
+        AckTarget::Seq(seq) => connection.ack_seq(seq, timing).await,
+        AckTarget::UpTo(seq) => connection.ack_seqs_up_to(seq, timing).await,
+    }
 }
 
 async fn connect(gateway: Gateway, login: Box<PipeLogin>) -> Result<Connection, DirectoryError> {
-    let PipeLogin { device, is_shared, issued_at, push_token, ack_up_to, .. } = *login;
-    let connection = match push_token {
-        Some(token) if is_shared => {
+    let PipeLogin { device, is_shared, earlier_tab, issued_at, push_token, ack_up_to, .. } = *login;
+    let connection = match (earlier_tab, push_token) {
+        (Some(tab), Some(token)) => {
+            gateway.resume_shared_with_push_token(device.user, tab, issued_at, &token).await?
+        }
+        (Some(tab), None) => gateway.resume_shared(device.user, tab, issued_at).await?,
+        (None, Some(token)) if is_shared => {
             gateway.connect_shared_with_push_token(device.user, issued_at, &token).await?
         }
-        None if is_shared => gateway.connect_shared(device.user, issued_at).await?,
-        Some(token) => gateway.connect_with_push_token(device, issued_at, &token).await?,
-        None => gateway.connect(device, issued_at).await?,
+        (None, None) if is_shared => gateway.connect_shared(device.user, issued_at).await?,
+        (None, Some(token)) => gateway.connect_with_push_token(device, issued_at, &token).await?,
+        (None, None) => gateway.connect(device, issued_at).await?,
     };
     if let Some(seq) = ack_up_to {
         connection.ack_up_to(seq).await?;

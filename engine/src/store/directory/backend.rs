@@ -1,21 +1,24 @@
-//! What a [`Directory`](super::Directory) needs of a store: embedded, replicated or remote. It is for the
+//! What a [`Directory`] needs of a store: embedded, replicated or remote. It is for the
 //! crates of this project, and may change.
 //!
 //! The arguments have been checked. A backend repeats a call as long as that is useful.
 
-use std::{pin::Pin, sync::Arc};
+use std::{any::Any, pin::Pin, sync::Arc};
 
 use bytes::Bytes;
 
-pub use super::{
-    changed_users::{ChangedUsers, UserMark},
-    connection_table::{ConnectionSignal, ConnectionTable, LocalGateways, SessionChange},
-    fetched_pages::{FetchedPage, FetchedPages},
-    watch_index::{WatchIndex, WatchedUser},
-};
 use super::{
+    Directory,
     error::DirectoryError,
     types::{DeviceSession, DeviceStatus, SenderRule},
+};
+pub use super::{
+    changed_users::{ChangedUsers, UserMark},
+    connection::WindowedConnection,
+    connection_table::{ConnectionSignal, ConnectionTable, LocalGateways, SessionChange},
+    fetched_pages::{FetchedPage, FetchedPages},
+    types::{device_session, device_status},
+    watch_index::{WatchIndex, WatchedUser},
 };
 use crate::command::{AccessPolicy, Ack, DeviceId, Enqueue, Session, TabRefusal};
 
@@ -75,6 +78,14 @@ pub struct PageLimits {
     pub bytes_max: usize,
 }
 
+/// When an acknowledgement is committed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AckTiming {
+    AtOnce,
+    /// A cluster may wait a few milliseconds, to share the commit of its next write.
+    WithNextWrite,
+}
+
 pub trait DirectoryBackend: Send + Sync {
     /// The time in Unix milliseconds, as far as this process knows it.
     fn now_ms(&self) -> u64;
@@ -99,7 +110,7 @@ pub trait DirectoryBackend: Send + Sync {
         pages: Arc<FetchedPages>,
     ) -> DirectoryFuture<'static, FetchedPage>;
     /// Returns false if the device has no session with the ack's epoch.
-    fn ack(&self, ack: Ack) -> DirectoryFuture<'_, bool>;
+    fn ack(&self, ack: Ack, timing: AckTiming) -> DirectoryFuture<'_, bool>;
     fn locate(&self, user: Bytes) -> DirectoryFuture<'_, Vec<DeviceSession>>;
     fn presence(&self) -> &dyn PresenceBackend;
     /// Returns the Unix time of the revocation, once the revoked sessions have ended.
@@ -150,4 +161,14 @@ pub trait GatewayBackend: Send + Sync {
     fn note_disconnect(&self, _connection_id: u64, _user: &[u8]) {}
     /// Ends all sessions, after the gateway's table was closed.
     fn deregister(&self) -> DirectoryFuture<'_, ()>;
+}
+
+pub fn open_directory(backend: Arc<dyn DirectoryBackend>) -> Directory {
+    Directory { backend, _store: None }
+}
+
+/// Keeps `store` alive as long as the directory, its clones or their connections.
+#[must_use]
+pub fn keep_store_alive(directory: Directory, store: Arc<dyn Any + Send + Sync>) -> Directory {
+    Directory { _store: Some(store), ..directory }
 }

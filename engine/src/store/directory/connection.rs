@@ -18,7 +18,7 @@ use futures_util::{
 
 use super::{
     Directory,
-    backend::{ClaimKind, ClaimResult, ConnectionClaim, PageLimits},
+    backend::{AckTiming, ClaimKind, ClaimResult, ConnectionClaim, PageLimits},
     checks,
     connection_table::ConnectionSignal,
     error::{ConnectionEnd, DirectoryError},
@@ -266,23 +266,6 @@ impl Connection {
         self.read_unless_ended(pin!(read)).await
     }
 
-    /// Waits until [`Self::next_page`] may have messages. Returns false once the connection has ended.
-    #[doc(hidden)]
-    pub async fn wait_for_mail(&self) -> Result<bool, DirectoryError> {
-        let wait = async { self.reader.lock().await.wait_for_mail(&self.entry.signal).await };
-        Ok(self.read_unless_ended(pin!(wait)).await?.is_some())
-    }
-
-    /// For a caller with a window of its own: makes at most one fetch, and returns all its messages.
-    /// Acknowledge them by their seqs. If the future is dropped, the next call returns that fetch.
-    #[doc(hidden)]
-    pub async fn next_page(&self, limits: PageLimits) -> Result<Vec<Message>, DirectoryError> {
-        let read =
-            async { self.reader.lock().await.read_page(self.mailbox_source(), limits).await };
-        let page = self.read_unless_ended(pin!(read)).await?.unwrap_or_default();
-        Ok(page.into_iter().map(|stored| self.hand_out(stored)).collect())
-    }
-
     fn hand_out(&self, stored: StoredMessage) -> Message {
         let connection_id = self.entry.signal.id();
         let user = self.device().user.clone();
@@ -323,7 +306,7 @@ impl Connection {
             Some(receiver) if receiver.user == self.device().user => return self.check_open(),
             _ => return Err(DirectoryError::NotHandedOut { device: self.device().clone(), seq }),
         }
-        self.ack_seq(seq).await?;
+        self.ack_seq(seq, AckTiming::AtOnce).await?;
         self.handed_out.lock().note_ack(seq);
         Ok(())
     }
@@ -341,7 +324,7 @@ impl Connection {
         if !self.handed_out.lock().is_open(seq) {
             return Ok(());
         }
-        self.ack_seqs_up_to(seq).await?;
+        self.ack_seqs_up_to(seq, AckTiming::AtOnce).await?;
         self.handed_out.lock().note_ack_up_to(seq);
         Ok(())
     }
@@ -364,25 +347,18 @@ impl Connection {
         }
         // A late push must not bring these messages back.
         self.entry.signal.note_mail(seq);
-        self.ack_seqs_up_to(seq).await
+        self.ack_seqs_up_to(seq, AckTiming::AtOnce).await
     }
 
-    /// Like [`Self::ack`], for a caller that keeps only the seqs that this connection has handed out.
-    #[doc(hidden)]
-    pub async fn ack_seq(&self, seq: u64) -> Result<(), DirectoryError> {
-        self.remove_messages(0, vec![seq]).await
-    }
-
-    /// Like [`Self::ack_up_to`], for a caller that has checked that the seq was handed out.
-    #[doc(hidden)]
-    pub async fn ack_seqs_up_to(&self, seq: u64) -> Result<(), DirectoryError> {
-        self.remove_messages(seq, Vec::new()).await
-    }
-
-    async fn remove_messages(&self, up_to_seq: u64, seqs: Vec<u64>) -> Result<(), DirectoryError> {
+    async fn remove_messages(
+        &self,
+        up_to_seq: u64,
+        seqs: Vec<u64>,
+        timing: AckTiming,
+    ) -> Result<(), DirectoryError> {
         self.check_open()?;
         let ack = Ack { device: self.device().clone(), epoch: self.session.epoch, up_to_seq, seqs };
-        if self.directory().backend.ack(ack).await? {
+        if self.directory().backend.ack(ack, timing).await? {
             return Ok(());
         }
         // The news of the end is still on its way. If a look-up finds no reason, it is `Released`.
@@ -413,6 +389,55 @@ impl Connection {
     pub async fn close(mut self) -> Result<(), DirectoryError> {
         self.entry.needs_release = false;
         self.entry.gateway.backend.release_and_wait(self.session.clone()).await
+    }
+}
+
+/// The calls of a [`Connection`] for a caller that keeps its own window of unacknowledged messages.
+pub trait WindowedConnection {
+    /// Waits until [`Self::next_page`] may have messages. Returns false once the connection has ended.
+    fn wait_for_mail(&self) -> impl Future<Output = Result<bool, DirectoryError>> + Send;
+
+    /// Makes at most one fetch, and returns all its messages.
+    /// Acknowledge them by their seqs. If the future is dropped, the next call returns that fetch.
+    fn next_page(
+        &self,
+        limits: PageLimits,
+    ) -> impl Future<Output = Result<Vec<Message>, DirectoryError>> + Send;
+
+    /// Like [`Connection::ack`], for a caller that keeps only the seqs that this connection has handed out.
+    fn ack_seq(
+        &self,
+        seq: u64,
+        timing: AckTiming,
+    ) -> impl Future<Output = Result<(), DirectoryError>> + Send;
+
+    /// Like [`Connection::ack_up_to`], for a caller that has checked that the seq was handed out.
+    fn ack_seqs_up_to(
+        &self,
+        seq: u64,
+        timing: AckTiming,
+    ) -> impl Future<Output = Result<(), DirectoryError>> + Send;
+}
+
+impl WindowedConnection for Connection {
+    async fn wait_for_mail(&self) -> Result<bool, DirectoryError> {
+        let wait = async { self.reader.lock().await.wait_for_mail(&self.entry.signal).await };
+        Ok(self.read_unless_ended(pin!(wait)).await?.is_some())
+    }
+
+    async fn next_page(&self, limits: PageLimits) -> Result<Vec<Message>, DirectoryError> {
+        let read =
+            async { self.reader.lock().await.read_page(self.mailbox_source(), limits).await };
+        let page = self.read_unless_ended(pin!(read)).await?.unwrap_or_default();
+        Ok(page.into_iter().map(|stored| self.hand_out(stored)).collect())
+    }
+
+    async fn ack_seq(&self, seq: u64, timing: AckTiming) -> Result<(), DirectoryError> {
+        self.remove_messages(0, vec![seq], timing).await
+    }
+
+    async fn ack_seqs_up_to(&self, seq: u64, timing: AckTiming) -> Result<(), DirectoryError> {
+        self.remove_messages(seq, Vec::new(), timing).await
     }
 }
 

@@ -4,12 +4,10 @@ use std::sync::Arc;
 
 use super::{
     Directory, backend::GatewayBackend, connection_table::ConnectionTable, error::DirectoryError,
-    fetched_pages::FetchedPages,
 };
 
 pub(super) struct RegisteredGateway {
     pub(super) backend: Box<dyn GatewayBackend>,
-    pub(super) pages: Arc<FetchedPages>,
     open: OpenTable,
 }
 
@@ -18,7 +16,7 @@ impl RegisteredGateway {
         directory.check_process()?;
         let open = OpenTable { table: directory.backend.gateways().add(name)?, directory };
         let backend = open.directory.backend.clone().register(open.table.clone()).await?;
-        Ok(Self { backend, pages: Arc::default(), open })
+        Ok(Self { backend, open })
     }
 
     pub(super) fn directory(&self) -> &Directory {

@@ -178,6 +178,51 @@ async fn read_messages(scene: Scene, checker: &Mutex<MessageChecker>) {
     }
 }
 
+/// Bursts arrive whole and in order at a connection that has read everything. The store pushes the small
+/// messages, and the connection has to fetch the large ones between them.
+pub(super) async fn receive_pushes(scene: Scene) -> Result<()> {
+    const BURSTS: u128 = 3;
+    const BODY_BYTES: [usize; 4] = [10, 5_000, 0, 4_096];
+    const PER_BURST: u128 = BODY_BYTES.len() as u128;
+    let body = |id: u128| vec![id as u8; BODY_BYTES[(id % PER_BURST) as usize]];
+    let connection = &log_in(scene).await?;
+    let received = &Mutex::new(0);
+    let read = async {
+        while let Ok(Some(message)) = connection.next().await {
+            let due = std::mem::replace(&mut *received.lock(), message.id() + 1);
+            let is_due = message.id() == due && *message.body() == body(due);
+            let violation = format!("message {} arrives in the place of {due}", message.id());
+            scene.check(Guarantee::InOrder, is_due, violation);
+            // Without an ack, the next push names this message as its predecessor.
+            if rand::random() && scene.call("ack", connection.ack(&message)).await.is_err() {
+                break;
+            }
+        }
+    };
+    let write_and_wait = async {
+        let directory = &scene.here.directory;
+        let send = |id| scene.call("send", directory.send(("sender", 1), id, scene.user, body(id)));
+        for burst in 0..BURSTS {
+            sleep(up_to_ms(1_000)).await;
+            try_join_all((burst * PER_BURST..(burst + 1) * PER_BURST).map(send)).await?;
+        }
+        let observe = || async {
+            let count = *received.lock();
+            if count == BURSTS * PER_BURST {
+                Ok(())
+            } else {
+                Err(format!("{count} messages have arrived"))
+            }
+        };
+        scene.check_eventually(Guarantee::NothingMissed, DELIVERY_TIMEOUT, observe).await;
+        Ok(())
+    };
+    tokio::select! {
+        result = write_and_wait => result,
+        () = read => Ok(()),
+    }
+}
+
 /// A friend comes and goes at the other app. A watch ends up with what a look-up finds.
 pub(super) async fn watch_friend(scene: Scene) -> Result<()> {
     let mut watch = scene.call("watch", scene.here.directory.watch([scene.user])).await?;

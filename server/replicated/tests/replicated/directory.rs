@@ -7,6 +7,7 @@ mod faults;
 mod mailboxes;
 mod messages;
 mod pipe;
+mod pushes;
 mod refusals;
 mod resumed_tabs;
 mod sessions;
@@ -96,6 +97,9 @@ async fn run_suite(directories: [Directory; 3]) -> Setup {
         messages::check_several_devices(&setup).boxed_local(),
         messages::check_expiry_in_a_fetched_page(&setup).boxed_local(),
         messages::check_sends_beside_reconnects(&setup).boxed_local(),
+        pushes::check_pushed_messages_equal_fetched_ones(&setup).boxed_local(),
+        pushes::check_each_device_follows_its_own_mailbox(&setup).boxed_local(),
+        pushes::check_expiry_of_a_pushed_message(&setup).boxed_local(),
         devices::check_message_for_one_device(&setup).boxed_local(),
         devices::check_user_who_has_only_the_app(&setup).boxed_local(),
         devices::check_list(&setup).boxed_local(),
@@ -143,6 +147,7 @@ async fn run_whole_suite(directories: [Directory; 3]) {
     mailboxes::check_peek(&setup).await;
     mailboxes::check_purge(&setup).await;
     messages::check_stalled_readers_lose_only_their_pages(&setup).await;
+    pushes::check_burst_for_a_slow_reader(&setup).await;
 }
 
 async fn run_embedded(durability: Durability) {

@@ -13,6 +13,8 @@ mod disk_failures;
 mod disk_reads;
 mod enqueue;
 mod fetch;
+mod format_rise;
+mod gateway_events;
 mod gateways;
 mod harness;
 mod http_access;

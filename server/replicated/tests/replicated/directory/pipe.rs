@@ -30,7 +30,7 @@ pub(super) fn wrap_in_pipes(directories: [Directory; 3]) -> [Directory; 3] {
     let connections = Arc::new(PipedConnections::default());
     directories.map(|inner| {
         let link = PipeLink::start(inner.clone(), None);
-        Directory::new(Arc::new(PipedDirectory {
+        open_directory(Arc::new(PipedDirectory {
             inner,
             presence: PipedPresence::new(link.clone()),
             link,
@@ -132,7 +132,7 @@ impl DirectoryBackend for PipedDirectory {
         Box::pin(async { Ok(pages.hold(Page { messages, more: false, tail: 0 })) })
     }
 
-    fn ack(&self, ack: Ack) -> DirectoryFuture<'_, bool> {
+    fn ack(&self, ack: Ack, _: AckTiming) -> DirectoryFuture<'_, bool> {
         Box::pin(async move { Ok(self.connections.get(ack.epoch).ack(&ack).await) })
     }
 

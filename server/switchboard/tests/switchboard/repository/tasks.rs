@@ -14,7 +14,6 @@ const DIRECT_SPAWNS: &[(&str, usize)] = &[
     ("client/sdk/src/remote_directory.rs", 1),
     ("client/sdk/src/remote_directory/conversations.rs", 2),
     ("client/sdk/src/remote_directory/gateway.rs", 1),
-    ("client/sdk/src/remote_directory/gateway/session_events.rs", 1),
     ("client/sdk/src/session_calls/pending_claim.rs", 1),
     ("raft/src/group/background.rs", 1),
     ("raft/src/openraft/log_store.rs", 1),
