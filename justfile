@@ -23,7 +23,6 @@ lint:
 
 doc:
     RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --quiet
-    scripts/documented-items
 
 test:
     cargo test --workspace

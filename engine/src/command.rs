@@ -237,7 +237,6 @@ impl Command {
     }
 
     /// Adds `by_ms` to each lifetime that the command states, of values and of messages.
-    #[doc(hidden)]
     pub fn extend_lifetimes(&mut self, by_ms: u64) {
         for write in self.value_writes_mut() {
             if let Expiry::AfterMs(ttl_ms @ 1..) = &mut write.expiry {

@@ -54,15 +54,19 @@ const _: () =
 /// What only the newest format can do. Code outside the engine asks for a feature, and compares no numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(hidden)]
 pub enum FormatFeature {
+    /// The effects of steps may be longer than other commands.
     LargeSteps,
+    /// A claim can say that its token names no device.
     UserTokens,
+    /// A tab outlives its session, and can be resumed.
     ResumedTabs,
+    /// A user whose first device is not the primary one is marked.
     UnusedPrimary,
 }
 
 impl FormatFeature {
+    /// The oldest format that has this feature.
     #[must_use]
     pub const fn first_format(self) -> u32 {
         match self {
@@ -73,6 +77,7 @@ impl FormatFeature {
         }
     }
 
+    /// True if `format` has this feature.
     #[must_use]
     pub const fn is_in(self, format: u32) -> bool {
         format >= self.first_format()
@@ -81,7 +86,6 @@ impl FormatFeature {
 
 /// The range of formats that a node can read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct Formats {
     /// The oldest format.
     pub oldest: u32,

@@ -103,7 +103,6 @@ pub trait Files: Send + Sync + 'static {
 
     /// If `dir` is missing, creates it with the empty file `name`. No crash leaves the directory
     /// without the file. The default does nothing, so the caller creates one after the other.
-    #[doc(hidden)]
     fn create_marked_dir(&self, _dir: &Path, _name: &str) -> io::Result<()> {
         Ok(())
     }
@@ -180,7 +179,6 @@ pub fn lacks_descriptors(error: &(dyn Error + 'static)) -> bool {
 }
 
 /// Whether a file cannot grow, because the disk is full or a quota is reached.
-#[doc(hidden)]
 #[must_use]
 pub fn lacks_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
@@ -215,7 +213,6 @@ pub fn read_whole(files: &dyn Files, path: &Path, bytes_max: usize) -> io::Resul
 }
 
 /// Writes the next part of a large file, and syncs it after each piece of the thread's job.
-#[doc(hidden)]
 pub fn write_paced(file: &dyn FileHandle, mut bytes: &[u8], mut offset: u64) -> io::Result<()> {
     while !bytes.is_empty() {
         let piece_end = (offset + 1).next_multiple_of(disk_piece_bytes());
@@ -232,7 +229,6 @@ pub fn write_paced(file: &dyn FileHandle, mut bytes: &[u8], mut offset: u64) -> 
 }
 
 /// Frees the space of a removed file, in pieces of the thread's job. No part of the file may be mapped.
-#[doc(hidden)]
 pub fn free_paced(file: &dyn FileHandle) -> io::Result<()> {
     let mut size = if file.is_removed() { file.size()? } else { 0 };
     while size > 0 {

@@ -37,9 +37,12 @@ pub use crate::{
         backup, checkpoint::CheckpointMeta, compaction::CompactionSchedule, hold_data_dir, owner,
         scrub, sections::SectionError,
     },
-    store::{BackendFuture, StoreCommands, UpdateTurn, UpdateTurns, ValueBackend, store_format},
+    store::{
+        BackendFuture, StoreCommands, UpdateTurn, UpdateTurns, ValueBackend, cluster_values,
+        list_infos, store_format, unknown_outcome, value_event, value_watch, with_stale_backend,
+    },
     time::{Calendar, CorrectDate, suspended_time, timekeeper},
-    value::{KeyRouting, NamespaceStats, ValueKey},
+    value::{KeyRouting, NamespaceStats, ValueKey, remote_value},
 };
 
 pub mod budget {

@@ -1,15 +1,15 @@
-#![doc = include_str!("../README.md")]
-//! # Where to start
+//! Values that expire, the sessions of devices and their mailboxes, in a directory on your disk.
 //!
-//! | to | see |
+//! | to | start at |
 //! |---|---|
-//! | open a store | [`Store`], with [`Options::default`] or some changed [`Options`] |
+//! | open a store | [`Store`], [`Options`] |
 //! | read and write values | [`Values`], [`Batch`], [`Expiry`] |
 //! | do the same in an async program | [`AsyncStore`], [`AsyncValues`] |
-//! | connect devices, and queue messages for them | [`directory`] |
-//! | handle a failure | [`ValueError`], [`StoreError`], [`StoreOpenError`] |
+//! | connect devices, and queue messages for them | [`Directory`], or [`directory::blocking`] without futures |
+//! | handle a failure | [`ValueError`], [`DirectoryError`], [`StoreError`], [`StoreOpenError`] |
 //! | look up another argument or result | [`types`] |
-
+//!
+#![doc = include_str!("../README.md")]
 // The engine applies a log of `Command`s and returns a `Reply` to each command. Applying an
 // entry is deterministic: it reads no clock and no randomness, and time comes from the timestamp
 // of the entry. So replicas that apply the same log have the same state. The engine is synchronous
@@ -32,7 +32,6 @@
 //
 // The root exports only what a user of a store needs. The other crates of this workspace use
 // `internal`. A module imports a name from the module that owns it, never through the root.
-
 #![deny(unsafe_code)]
 
 mod budget;
@@ -40,6 +39,8 @@ mod codec;
 mod command;
 mod format;
 mod fs;
+// Without this module, rustdoc sees its items as private, and warns of each link to them.
+#[cfg(not(doc))]
 #[doc(hidden)]
 pub mod internal;
 mod limits;

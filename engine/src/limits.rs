@@ -15,8 +15,6 @@ pub const BODY_BYTES_MAX: usize = 64 * 1024;
 /// Maximum length of a push token. Google's registration ids have up to 4,096 bytes. The longest
 /// Web Push endpoints, Microsoft's, have up to 1,024 bytes.
 pub const PUSH_TOKEN_BYTES_MAX: usize = 4_096;
-/// Maximum length of a push token before [`FORMAT_PUSH_TOKENS`](crate::FORMAT_PUSH_TOKENS).
-pub const SHORT_PUSH_TOKEN_BYTES_MAX: usize = 512;
 /// Maximum number of one-time keys that a device can publish.
 pub const ONE_TIME_KEYS_MAX: usize = 100;
 /// How many one-time keys one user can claim from one device: enough for all of the claimer's
@@ -53,7 +51,6 @@ pub const ENTRY_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum length of an entry whose only command writes a long value or batch.
 pub const LONG_ENTRY_BYTES_MAX: usize = 1_792 * 1024;
 /// Maximum length of an entry whose only command has the effects of a large step, from format 11 on.
-#[doc(hidden)]
 pub const STEP_ENTRY_BYTES_MAX: usize = 7_424 * 1024;
 /// Maximum number of individual seqs in an ack.
 pub const ACK_SEQS_MAX: usize = 1_024;
@@ -71,11 +68,13 @@ pub const MAILBOX_MESSAGES_MAX: u32 = 10_000;
 /// Default limit for a mailbox's content messages, in total body bytes.
 pub const MAILBOX_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Receipts have separate limits. In formats older than
-/// [`FORMAT_FULL_RECEIPT_LIMITS`](crate::FORMAT_FULL_RECEIPT_LIMITS), each receipt limit is the
+/// [`FORMAT_FULL_RECEIPT_LIMITS`](crate::format::replayed::FORMAT_FULL_RECEIPT_LIMITS), each receipt limit is the
 /// content limit divided by this number.
 pub const MAILBOX_RECEIPTS_DIVISOR: u32 = 10;
 /// Maximum number of devices of a user, including the primary one.
 pub const DEVICES_MAX: u16 = 16;
+/// For how much log time a tab can be resumed after its session. Changing it requires a new format.
+pub const ENDED_TAB_LIFE_MS: u64 = 60_000;
 /// A device that has published keys, but is not in its user's signed list, is removed at a claim of
 /// its user after this time without a session.
 pub const UNLINKED_DEVICE_IDLE_MS: u64 = 60 * 60 * 1000;
@@ -148,13 +147,11 @@ pub const USER_REPORT_BYTES_MAX: usize = 1024 * 1024;
 // Changing any limit of this group requires a new format.
 /// Maximum length of a value.
 pub const VALUE_BYTES_MAX: usize = 1_536 * 1024;
-/// Maximum length of a value before [`FORMAT_FIELDS`](crate::FORMAT_FIELDS).
-pub const SHORT_VALUE_BYTES_MAX: usize = 512 * 1024;
 /// Maximum length of the encoded fields of one value. One write has at most [`VALUE_BYTES_MAX`].
 pub const FIELDS_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Maximum length of a value's key.
 pub const VALUE_KEY_BYTES_MAX: usize = 8 * 1024;
-/// Maximum length of a key before [`FORMAT_LONG_KEYS`](crate::FORMAT_LONG_KEYS).
+/// Maximum length of a key before format 7.
 pub const SHORT_KEY_BYTES_MAX: usize = 1_024;
 /// Maximum length of a namespace.
 pub const NAMESPACE_BYTES_MAX: usize = 64;
@@ -175,7 +172,6 @@ pub(crate) const VALUE_OVERHEAD_BYTES: usize = 56;
 pub const VALUE_RECORD_BYTES: usize = VALUE_OVERHEAD_BYTES + 26;
 pub(crate) const FORMAT_5_VALUE_OVERHEAD_BYTES: usize = 256;
 /// A sorted set counts this much more for the roots of its two trees, and its members twice.
-#[doc(hidden)]
 pub const SORTED_SET_OVERHEAD_BYTES: usize = 128;
 /// Maximum number of writes in a batch.
 pub const BATCH_WRITES_MAX: usize = 1_024;
@@ -213,13 +209,10 @@ pub const VALUE_MEMORY_BYTES_MAX: u64 = 4 << 30;
 pub(crate) const MEMORY_RESERVE_BYTES: u64 = 128 << 20;
 /// The default limit is this part of the other memory. The rest is for holes, checkpoints, snapshots
 /// and connections.
-#[doc(hidden)]
 pub const MEMORY_FOR_VALUES_PERCENT: u64 = 66;
 /// Values stop growing while a process uses more of its memory.
-#[doc(hidden)]
 pub const MEMORY_FULL_PERCENT: u64 = 90;
 /// Values that take less than this part of the memory are not the cause of a shortage.
-#[doc(hidden)]
 pub const MEMORY_VALUES_MIN_DIVISOR: u64 = 8;
 const _: () = assert!(
     MEMORY_FOR_VALUES_PERCENT + MEMORY_FOR_VALUES_PERCENT / HOLES_DIVISOR < MEMORY_FULL_PERCENT
@@ -231,10 +224,8 @@ pub const VALUE_PAGE_MAX: usize = 1_024;
 pub(crate) const CLEARED_AT_ONCE: usize = 192;
 const _: () = assert!(CLEARED_AT_ONCE * VALUE_KEY_BYTES_MAX <= BATCH_BYTES_MAX);
 /// A watch ends when its unread changes of one shard take more memory. Each takes 90 bytes and its name.
-#[doc(hidden)]
 pub const WATCH_BYTES_MAX: u64 = 64 << 20;
 /// A backlog of expired values waits for a watcher with more unread bytes.
-#[doc(hidden)]
 pub const WATCH_LAG_BYTES: u64 = WATCH_BYTES_MAX / 4;
 /// A change keeps its value in memory while fewer bytes are unread. That saves a copy of its key.
 pub(crate) const WATCH_DATA_BYTES: u64 = 64 << 10;
@@ -278,24 +269,18 @@ pub const FETCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// A connection of the directory reads ahead by at most this many messages, and this many bytes of
 /// bodies.
-#[doc(hidden)]
 pub const DIRECTORY_PAGE_MESSAGES: usize = 256;
 /// See [`DIRECTORY_PAGE_MESSAGES`].
-#[doc(hidden)]
 pub const DIRECTORY_PAGE_BYTES: usize = 256 * 1024;
 /// All connections of one gateway of the directory read ahead by at most this many bytes.
 pub(crate) const GATEWAY_FETCHED_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Maximum number of users in a watch of the directory.
-#[doc(hidden)]
 pub const WATCHED_USERS_MAX: usize = 1_024;
 /// Maximum number of users in all watches of one directory. A user counts once for each watch.
-#[doc(hidden)]
 pub const DIRECTORY_WATCHED_USERS_MAX: usize = 4 * 1024 * 1024;
 /// For each kind of rule, the senders to whom one user of the directory can give it.
-#[doc(hidden)]
 pub const SENDER_RULES_MAX: u32 = 1_000_000;
 /// The gateway in the sessions of an embedded store's directory. No cluster has it.
-#[doc(hidden)]
 pub const EMBEDDED_GATEWAY_ID: u32 = u32::MAX;
 
 /// The embedded store writes a checkpoint after this many bytes of log, by default.
@@ -407,7 +392,6 @@ const _: () = {
     assert!(ENTRY_COMMANDS_MAX <= u16::MAX as usize);
     assert!(ACK_SEQS_MAX * 10 + 256 <= COMMAND_BYTES_MAX);
     assert!(PUSH_TOKEN_BYTES_MAX + 256 <= COMMAND_BYTES_MAX);
-    assert!(SHORT_PUSH_TOKEN_BYTES_MAX < PUSH_TOKEN_BYTES_MAX);
     // A queued message has 32 bits each for its ttl and its offset in an entry.
     assert!(TTL_MS_MAX <= u32::MAX as u64);
     assert!(LONG_ENTRY_BYTES_MAX <= STEP_ENTRY_BYTES_MAX);

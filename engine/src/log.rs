@@ -184,14 +184,12 @@ impl Log {
     }
 
     /// The budget of all background work in the log's directory.
-    #[doc(hidden)]
     #[must_use]
     pub fn budget(&self) -> &Arc<BackgroundBudget> {
         &self.shared().budget
     }
 
     /// The threads for clients' reads from the files in the log's directory.
-    #[doc(hidden)]
     #[must_use]
     pub fn read_pool(&self) -> &Arc<crate::fs::read_pool::ReadPool> {
         &self.shared().read_pool

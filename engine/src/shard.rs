@@ -89,7 +89,6 @@ const HURRIED_TRIM_PIECE_RECORDS: u16 = 4_096;
 
 /// Options of [`Shard::open`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct ShardOptions {
     /// Whether each checkpoint purges the log entries that it covers. With Raft, leave this off:
     /// the replication layer purges the log, because a slow follower may still need the entries.
@@ -98,7 +97,6 @@ pub struct ShardOptions {
 }
 
 /// The state, message bodies and checkpoints of one group. Share it in an `Arc`.
-#[doc(hidden)]
 pub struct Shard {
     group: GroupId,
     log: Log,

@@ -50,17 +50,17 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 use parking_lot::RwLock;
 
 pub use async_store::AsyncStore;
-pub use async_values::AsyncValues;
+pub use async_values::{AsyncValues, cluster_values, with_stale_backend};
 pub use backend::{BackendFuture, ValueBackend};
 pub use batch::Batch;
 pub use commands::StoreCommands;
-pub use error::{StoreError, StoreOpenError, StoreRestoreError, ValueError};
+pub use error::{StoreError, StoreOpenError, StoreRestoreError, ValueError, unknown_outcome};
 pub use formats::store_format;
 pub use maintenance::StoreUsage;
 pub use turns::{UpdateTurn, UpdateTurns};
 pub use users::UserCursor;
-pub use values::{ValueIter, Values};
-pub use watch::{AsyncValueWatch, ValueEvent, ValueWatch};
+pub use values::{ValueIter, Values, list_infos};
+pub use watch::{AsyncValueWatch, ValueEvent, ValueWatch, value_event, value_watch};
 
 use self::{
     committer::Committer,
@@ -119,7 +119,7 @@ pub struct Options {
     pub checkpoint_bytes: u64,
     /// The clock that timestamps log entries. Default: the system's clock.
     pub clock: Arc<dyn Clock>,
-    /// The file system. Default: the system's.
+    /// The file system, for simulations. A private field would forbid `..Options::default()`.
     #[doc(hidden)]
     pub files: Arc<dyn Files>,
 }
@@ -148,10 +148,6 @@ impl std::fmt::Debug for Options {
 
 /// Values, sessions and mailboxes in a directory. All methods can be called from any thread.
 ///
-/// A forked child cannot use the store of its parent. Its calls fail with [`ValueError::Forked`] or
-/// [`StoreError::Closed`], and those that cannot fail find nothing. Dropping the store there changes
-/// no file.
-///
 /// ```
 /// use std::time::{Duration, SystemTime};
 /// use switchboard_engine::{Options, Store};
@@ -169,6 +165,36 @@ impl std::fmt::Debug for Options {
 /// bob.ack(&message)?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
+///
+/// # Threads and memory
+///
+/// A blocking call runs on its caller's thread. A store has at most 5 permanent threads, up to 16 for
+/// async reads, and a few for jobs such as a checkpoint.
+///
+/// Unused memory is given back, with any allocator. After a drain or a [`close`](Self::close) that
+/// frees 32 MiB, glibc's heap is trimmed, at most every 10 s. If writes replace values faster than a
+/// checkpoint saves the old ones, each write waits up to 10 ms.
+///
+/// # Files
+///
+/// On Unix, new files are readable only by their owner. An open store keeps working if you rename its
+/// directory or change the working directory. It frees the space of deleted and expired data, even while
+/// it is idle or refuses writes.
+///
+/// If another program removes a segment of the log, writes fail. The store checks its other files every
+/// second, and rewrites missing ones from memory. If it cannot, [`Self::checkpoint_error`] and
+/// [`Self::close`] report that. If another program shortens a file that the store has mapped, the system
+/// can end your process with `SIGBUS`.
+///
+/// # Panics and forks
+///
+/// After a panic during a write, all calls fail until you open the store again. No write is then half
+/// done.
+///
+/// A forked child cannot use the store of its parent. Its calls fail with [`ValueError::Forked`] or
+/// [`StoreError::Closed`], and those that cannot fail find nothing. Dropping the store there changes
+/// no file. The child can open its own store, unless the parent forked during a call on any store. If the
+/// parent crashes, its directory stays locked until the child drops the inherited store or exits.
 pub struct Store {
     /// A store with `WriterMode::Stepped` has no threads.
     threads: StoreThreads,

@@ -39,46 +39,6 @@ impl fmt::Debug for Value {
 }
 
 impl Value {
-    /// Builds a value that another node has read, for a [`ValueBackend`](crate::store::ValueBackend).
-    ///
-    /// # Errors
-    /// If `data` is longer than any string.
-    #[doc(hidden)]
-    pub fn from_remote(
-        key: &ValueKey,
-        kind: ValueKind,
-        version: u64,
-        expires_at_ms: Option<u64>,
-        data: Bytes,
-    ) -> Result<Self, ValueLimitError> {
-        let expiry_ms = expires_at_ms.unwrap_or(NEVER);
-        let record = match kind {
-            ValueKind::String => {
-                ValueLimitError::check_data(&data)?;
-                ValueRecord::new(
-                    key,
-                    version,
-                    expiry_ms,
-                    &data,
-                    FileLocation::nowhere_if_large(&data),
-                )
-            }
-            ValueKind::SortedSet => {
-                let members = Fields::decode(&data).and_then(|it| SortedSet::from_fields(&it));
-                ValueRecord::with_sorted_set(key, version, expiry_ms, members.unwrap_or_default())
-            }
-            _ => ValueRecord::with_fields(
-                key,
-                version,
-                expiry_ms,
-                kind,
-                Fields::decode(&data).unwrap_or_default(),
-            ),
-        };
-        let from_file = record.data().is_none().then_some(data);
-        Ok(Self { info: ValueInfo(record, 0), from_file })
-    }
-
     /// The key, the version and the expiry.
     #[must_use]
     pub fn info(&self) -> &ValueInfo {
@@ -96,6 +56,39 @@ impl Value {
     pub fn version(&self) -> u64 {
         self.info.version()
     }
+}
+
+/// Builds a value that another node has read, for a [`ValueBackend`](crate::store::ValueBackend).
+///
+/// # Errors
+/// If `data` is longer than any string.
+pub fn remote_value(
+    key: &ValueKey,
+    kind: ValueKind,
+    version: u64,
+    expires_at_ms: Option<u64>,
+    data: Bytes,
+) -> Result<Value, ValueLimitError> {
+    let expiry_ms = expires_at_ms.unwrap_or(NEVER);
+    let record = match kind {
+        ValueKind::String => {
+            ValueLimitError::check_data(&data)?;
+            ValueRecord::new(key, version, expiry_ms, &data, FileLocation::nowhere_if_large(&data))
+        }
+        ValueKind::SortedSet => {
+            let members = Fields::decode(&data).and_then(|it| SortedSet::from_fields(&it));
+            ValueRecord::with_sorted_set(key, version, expiry_ms, members.unwrap_or_default())
+        }
+        _ => ValueRecord::with_fields(
+            key,
+            version,
+            expiry_ms,
+            kind,
+            Fields::decode(&data).unwrap_or_default(),
+        ),
+    };
+    let from_file = record.data().is_none().then_some(data);
+    Ok(Value { info: ValueInfo(record, 0), from_file })
 }
 
 impl Deref for Value {

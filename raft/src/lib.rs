@@ -98,15 +98,12 @@ pub use node::Node;
 pub use propose::proposer::ProposerStats;
 pub use propose::replies::PendingReplies;
 pub use read::{Consistency, Staleness};
+pub use restore::{
+    BackupContents, GroupSize, RestoreError, RestoreOptions, RestoredCluster, ValueCounts,
+    VerifiedGroup, VerifyError, import_store, restore, restore_store_dir,
+};
 #[doc(hidden)]
-pub use restore::{
-    BackupContents, ClusterLayout, GroupSize, RestoredNode, check_empty, restore_cluster,
-    restore_onto_node,
-};
-pub use restore::{
-    RestoreError, RestoreOptions, RestoredCluster, ValueCounts, VerifiedGroup, VerifyError,
-    import_store, restore, restore_store_dir, restore_with_values, verify, verify_with_values,
-};
+pub use restore::{ClusterLayout, RestoredNode, check_empty, restore_cluster};
 pub use salvage::{SalvageError, SalvagedBackup, salvage};
 pub use shard_of::shard_of;
 

@@ -240,18 +240,20 @@ impl Node {
 
     /// Creates an empty snapshot file, for [`Group::receive_snapshot`]. This call blocks the
     /// calling thread, and so do writes to the file.
-    pub fn begin_snapshot(&self) -> std::io::Result<PartialSnapshot> {
-        self.parts.opener.snapshots().create_partial()
-    }
-
-    /// Like [`Self::begin_snapshot`]. An empty replica loads the bytes as they arrive, without a file.
-    #[doc(hidden)]
-    pub fn begin_snapshot_for(
+    ///
+    /// An empty replica loads the bytes as they arrive, without a file.
+    pub fn begin_snapshot(
         &self,
         group: &Group,
         urgency: Urgency,
     ) -> std::io::Result<PartialSnapshot> {
         self.parts.opener.snapshots().receive(group.shard(), urgency)
+    }
+
+    /// Creates an empty snapshot file, even if the replica is empty.
+    #[cfg(test)]
+    pub(crate) fn create_snapshot_file(&self) -> std::io::Result<PartialSnapshot> {
+        self.parts.opener.snapshots().create_partial()
     }
 
     /// Creates a cluster that has `shards` shards and consists of this node alone.
@@ -358,14 +360,10 @@ impl Node {
 
     /// Returns when the change is durable in the cell that decides it. Safe to repeat. After
     /// [`CellChange::Resume`] and [`CellChange::Remove`], the result has the shards that start empty.
-    pub fn change_cells(&self, change: CellChange) -> BoxFuture<'_, Result<Vec<u32>, CellError>> {
-        self.parts.cells.change(change, 0)
-    }
-
-    /// Like [`Self::change_cells`]. If another cell decides, no attempt with this `request_id` takes effect
-    /// there after one was answered.
-    #[doc(hidden)]
-    pub fn change_cells_with_id(
+    ///
+    /// If another cell decides, no attempt with this `request_id` takes effect there after one was answered.
+    /// A `request_id` of 0 identifies no call.
+    pub fn change_cells(
         &self,
         change: CellChange,
         request_id: u64,

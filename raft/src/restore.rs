@@ -191,32 +191,6 @@ pub struct RestoredCluster {
 /// The number of values in each group of a backup.
 pub type ValueCounts = BTreeMap<GroupId, u64>;
 
-/// Reads a whole backup, and checks its structure, its checksums and the state of every group.
-///
-/// The backup of an embedded store has one group, and zeros for its cluster id and its time.
-/// `on_progress` gets the number of bytes read, after each group.
-///
-/// # Errors
-/// See [`VerifyError`]. Damage is reported with its offset.
-pub fn verify(
-    input: &mut dyn Read,
-    on_progress: impl FnMut(u64),
-) -> Result<(Manifest, Vec<VerifiedGroup>), VerifyError> {
-    verify_with_values(input, on_progress).map(|(manifest, groups, _)| (manifest, groups))
-}
-
-/// Like [`verify`], and also counts the values.
-///
-/// # Errors
-/// See [`VerifyError`].
-pub fn verify_with_values(
-    input: &mut dyn Read,
-    on_progress: impl FnMut(u64),
-) -> Result<(Manifest, Vec<VerifiedGroup>, ValueCounts), VerifyError> {
-    let contents = BackupContents::read(input, on_progress)?;
-    Ok((contents.manifest, contents.groups, contents.values))
-}
-
 /// Verifies a backup and restores it into a new data directory. Blocks the calling thread.
 ///
 /// `open` returns a reader at the start of the backup. It is called twice.
@@ -224,32 +198,6 @@ pub fn verify_with_values(
 /// # Errors
 /// See [`RestoreError`].
 pub fn restore(
-    open: impl FnMut() -> io::Result<Box<dyn Read>>,
-    options: &RestoreOptions,
-    on_progress: impl FnMut(u64),
-) -> Result<RestoredCluster, RestoreError> {
-    restore_with_values(open, options, on_progress).map(|(restored, _)| restored)
-}
-
-/// Like [`restore`], and also counts the values in the backup.
-///
-/// # Errors
-/// See [`RestoreError`].
-pub fn restore_with_values(
-    open: impl FnMut() -> io::Result<Box<dyn Read>>,
-    options: &RestoreOptions,
-    on_progress: impl FnMut(u64),
-) -> Result<(RestoredCluster, ValueCounts), RestoreError> {
-    let (restored, contents) = restore_onto_node(open, options, on_progress)?;
-    Ok((restored, contents.values))
-}
-
-/// Like [`restore`], and also describes the backup.
-///
-/// # Errors
-/// See [`RestoreError`].
-#[doc(hidden)]
-pub fn restore_onto_node(
     mut open: impl FnMut() -> io::Result<Box<dyn Read>>,
     options: &RestoreOptions,
     mut on_progress: impl FnMut(u64),

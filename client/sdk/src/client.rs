@@ -18,15 +18,13 @@ use switchboard_api::{
     },
     validate,
 };
-use switchboard_engine::AsyncValues;
-use switchboard_tasks::BackgroundTasks;
+use switchboard_engine::{AsyncValues, internal::cluster_values};
 use switchboard_transport::Credentials;
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::DropGuard;
 
 use crate::{
     alarms::Alarms,
-    cluster_guard::AddressReport,
     core::ClientCore,
     error::{self, Error},
     options::ClientOptions,
@@ -115,18 +113,11 @@ impl Client {
         ClientCore::start(addresses, options).map(Self::from_core)
     }
 
-    /// Creates a client with connections of its own on the current runtime. It always uses the same
-    /// cluster as this client, and stops with it.
-    #[doc(hidden)]
-    pub fn connect_sibling(&self) -> Result<Self, Error> {
-        self.core.start_sibling().map(Self::from_core)
-    }
-
-    fn from_core(core: Arc<ClientCore>) -> Self {
+    pub(crate) fn from_core(core: Arc<ClientCore>) -> Self {
         let stop = Arc::new(core.stop.clone().drop_guard());
         let watches = Arc::new(GatewayWatches::new(core.clone()));
         let backend = RemoteBackend { core: core.clone(), _stop: stop.clone() };
-        Self { core, watches, values: AsyncValues::new(Arc::new(backend)), _stop: stop }
+        Self { core, watches, values: cluster_values(Arc::new(backend)), _stop: stop }
     }
 
     /// Waits until a node has sent the shard map.
@@ -150,12 +141,6 @@ impl Client {
                 message: format!("no store node answered within {wait_max:?}"),
             }),
         }
-    }
-
-    /// Asks each address that the client was given what it leads to. Call [`Self::ready`] first.
-    #[doc(hidden)]
-    pub async fn check_addresses(&self, wait_max: Duration) -> AddressReport {
-        self.core.guard.report_on_seeds(wait_max).await
     }
 
     /// Asks a node for the shard map. See `ClusterService.ShardMap`.
@@ -198,13 +183,6 @@ impl Client {
     #[must_use]
     pub fn alarms(&self) -> Alarms {
         self.core.alarms.clone()
-    }
-
-    /// Starts further tasks of this process. Their panics show among its [alarms](Self::alarms).
-    #[doc(hidden)]
-    #[must_use]
-    pub fn background_tasks(&self) -> &BackgroundTasks {
-        &self.core.options.tasks
     }
 
     /// The certificates of this process, for its connections to processes other than the store.

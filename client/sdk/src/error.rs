@@ -46,17 +46,14 @@ impl Error {
     pub fn is_rejected(&self) -> bool {
         matches!(self, Self::Rejected { .. })
     }
+}
 
-    /// The status of the items of a call that has failed as a whole.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn item_status(&self) -> ItemStatus {
-        match self {
-            Self::Retryable { reason, .. } if reason == reasons::OVERLOADED => {
-                ItemStatus::Overloaded
-            }
-            _ => ItemStatus::Unavailable,
-        }
+/// The status of the items of a call that has failed as a whole.
+#[must_use]
+pub fn item_status_after(error: &Error) -> ItemStatus {
+    match error {
+        Error::Retryable { reason, .. } if reason == reasons::OVERLOADED => ItemStatus::Overloaded,
+        _ => ItemStatus::Unavailable,
     }
 }
 

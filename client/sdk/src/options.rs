@@ -100,24 +100,6 @@ impl ClientOptions {
         self
     }
 
-    /// Reports panics of the client's background tasks through the alarm of `tasks`. The caller must
-    /// not stop `tasks`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_alarm_of(mut self, tasks: &BackgroundTasks) -> Self {
-        self.tasks = tasks.clone();
-        self
-    }
-
-    /// Sends all calls through `pipe` to a node in this process, which forwards them. The client stops
-    /// with `stop`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_own_node(mut self, pipe: PipeConnector, stop: CancellationToken) -> Self {
-        self.own_node = Some(OwnNode { pipe, stop });
-        self
-    }
-
     /// Gives each Tokio runtime that enqueues messages its own stream to each node, so that results
     /// arrive on the runtime of their call. Calls then keep their order only within one runtime. Meant
     /// for a fixed set of runtimes, such as one for each core.

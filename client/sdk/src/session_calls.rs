@@ -17,7 +17,7 @@ pub use self::pending_claim::PendingClaim;
 use crate::{
     batch::user_of,
     client::Client,
-    error::{self, Error, check_answered},
+    error::{self, Error, check_answered, item_status_after},
     limits::QUEUE_ITEMS_MAX,
     queue::{BatchTicket, CallSize, ItemResults},
     retries::Retries,
@@ -88,7 +88,7 @@ impl SessionCalls {
         let done =
             |ticket: BatchTicket<ItemResults<ack_response::Result>>| match ticket.take_result() {
                 Ok(result) => done(result.status()),
-                Err(error) => done(error.item_status()),
+                Err(error) => done(item_status_after(&error)),
             };
         if let Err((error, done)) = queue.push_then(wait_max, size, |items| items.push(item), done)
         {

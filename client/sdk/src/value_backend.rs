@@ -13,6 +13,7 @@ use switchboard_engine::{
     AsyncValueWatch, Value, ValueError, ValueEvent,
     internal::{
         BackendFuture, Command, ValueBackend, ValueKey, ValueReply, limits::VALUE_PAGE_MAX,
+        unknown_outcome, value_event, value_watch,
     },
 };
 use switchboard_wire as wire;
@@ -70,7 +71,7 @@ impl RemoteBackend {
                 let result = response.results.pop().unwrap_or_default();
                 if let Some(reply) = wire::decode_reply(result) {
                     let memory_bytes_max = reply.number.unsigned_abs();
-                    ValueError::check_outcome(reply.outcome, reply.version, memory_bytes_max)?;
+                    reply.check_outcome(memory_bytes_max)?;
                     return Ok(reply);
                 }
                 explain_status(result)
@@ -84,7 +85,7 @@ impl RemoteBackend {
             Error::Rejected { message, .. }
             | Error::Retryable { message, .. }
             | Error::OutcomeUnknown { message } => {
-                ValueError::unknown_outcome(Error::OutcomeUnknown { message }.to_string())
+                unknown_outcome(Error::OutcomeUnknown { message }.to_string())
             }
         })
     }
@@ -146,7 +147,7 @@ fn replace_zero_expiries(mut writes: Vec<ValueWrite>) -> Vec<ValueWrite> {
 
 fn decode_event(response: v1::WatchValuesResponse) -> Option<ValueEvent> {
     let change = wire::decode_change(response.change())?;
-    response.value.map(|value| ValueEvent::new(change, value.key.into(), value.version))
+    response.value.map(|value| value_event(change, value.key.into(), value.version))
 }
 
 impl ValueBackend for RemoteBackend {
@@ -235,7 +236,7 @@ impl ValueBackend for RemoteBackend {
             // An error is always the last response.
             let events =
                 responses.filter_map(|response| ready(response.ok().and_then(decode_event)));
-            Ok(AsyncValueWatch::new(events))
+            Ok(value_watch(events))
         })
     }
 }

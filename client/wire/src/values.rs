@@ -2,7 +2,10 @@
 
 use bytes::Bytes;
 use switchboard_api::v1::{self, watch_values_response::Change};
-use switchboard_engine::{Value, ValueChange, ValueKind, ValueLimitError, internal::ValueKey};
+use switchboard_engine::{
+    Value, ValueChange, ValueKind, ValueLimitError,
+    internal::{ValueKey, remote_value},
+};
 
 pub fn encode_key(key: &ValueKey) -> v1::ValueRef {
     let (user, namespace, key) = key.parts();
@@ -38,7 +41,7 @@ pub fn decode_kind(kind: v1::ValueKind) -> ValueKind {
 /// `stored` must have been read with all its data.
 pub fn decode_value(key: &ValueKey, stored: v1::StoredValue) -> Result<Value, ValueLimitError> {
     let expires_at_ms = Some(stored.expires_at_ms).filter(|at_ms| *at_ms != 0);
-    Value::from_remote(key, decode_kind(stored.kind()), stored.version, expires_at_ms, stored.data)
+    remote_value(key, decode_kind(stored.kind()), stored.version, expires_at_ms, stored.data)
 }
 
 pub fn encode_change(change: ValueChange) -> Change {

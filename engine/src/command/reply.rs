@@ -37,7 +37,6 @@ pub enum CommandStatus {
 
 /// The reply to one command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Reply {
     /// The reply to every command that has no reply type of its own, such as `Init` and `Tick`.
     Done(CommandStatus),
@@ -85,7 +84,6 @@ pub enum Reply {
 
 /// Why a user gets no tab. Marks store these numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum TabRefusal {
     /// A device or another tab has the number.
     NumberTaken = 1,
@@ -325,6 +323,8 @@ pub struct DeviceEnqueueReply {
     pub prev_seq: u64,
     /// `Ok`, `Duplicate` or `MailboxFull`.
     pub status: CommandStatus,
+    /// True if the device is a tab, which has a copy of the primary device's message.
+    pub is_tab: bool,
 }
 
 /// The reply to `Ack`.

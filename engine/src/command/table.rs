@@ -17,7 +17,6 @@ macro_rules! commands {
     )+) => {
         /// A change of the state of a group.
         #[derive(Clone, Debug, PartialEq, Eq)]
-        #[doc(hidden)]
         pub enum Command {
             $($(#[$doc])* $name $(($($type),+))?,)+
         }

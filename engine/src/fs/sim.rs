@@ -98,7 +98,6 @@ impl SimFiles {
     }
 
     /// Fails the next write for lack of space, even if it only overwrites, as btrfs can.
-    #[doc(hidden)]
     pub fn lack_space_once(&self) {
         self.disk.lock().lacks_space_once = true;
     }

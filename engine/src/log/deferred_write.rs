@@ -12,7 +12,6 @@ pub struct DeferredWrite(Log);
 
 impl Log {
     /// True if a recent write of the log's own thread has taken more than a millisecond.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_slow_disk(&self) -> bool {
         let shared = self.shared();

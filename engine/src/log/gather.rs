@@ -41,7 +41,9 @@ const PAUSE_COMMITS_MAX: u32 = 2_048;
 pub struct FinishedCommit {
     /// A call is a request with one or more commands.
     pub calls: usize,
+    /// The commands of all calls.
     pub commands: usize,
+    /// How long the commit has taken.
     pub duration: Duration,
     /// The commands that have arrived during the commit.
     pub waiting: usize,

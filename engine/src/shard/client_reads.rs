@@ -12,7 +12,7 @@ use crate::{
     fs::read_pool::ReadPool,
     log::Position,
     state::{MailboxPage, MessageLocation, QueuedMessage},
-    storage::body_files::measure_read_buffer,
+    storage::body_files::{BlockInMemory, measure_read_buffer},
     time::Calendar,
     value::{FileLocation, Value, ValueInfo, ValueKey},
 };
@@ -21,8 +21,8 @@ use crate::{
 /// a system call to find that out, and may have to be decompressed.
 const CACHED_RECORDS_MAX: usize = 32;
 
-#[doc(hidden)]
 impl Shard {
+    /// The threads on which clients' reads wait for the disk.
     #[must_use]
     pub fn read_pool(&self) -> &Arc<ReadPool> {
         self.log.read_pool()
@@ -66,7 +66,8 @@ impl Shard {
         device: DeviceId,
     ) -> Result<Option<PublishedKeys>, FetchError> {
         let pin = |record: &QueuedMessage| {
-            self.pin_body_in_memory(record).ok_or(measure_read_buffer(record.record_len()))
+            let pinned = self.pin_body_in_memory(record, &mut BlockInMemory::default());
+            pinned.ok_or(measure_read_buffer(record.record_len()))
         };
         let found = self.state().device_keys().published_keys(&device, pin);
         let bytes = match found {
@@ -120,13 +121,19 @@ impl Shard {
         }
         if file != 0 {
             let map = self.body_files.find_map(file);
-            return map.is_some_and(|map| map.is_in_memory(offset, info.size()));
+            return map.is_some_and(|map| {
+                map.is_in_memory(offset, info.size(), &mut BlockInMemory::default())
+            });
         }
         let entry = self.log.pin_entry(self.group, Position::clamped(info.0.version()).index());
         entry.is_ok_and(|entry| entry.is_part_in_memory(offset as usize, info.size()))
     }
 
-    fn pin_body_in_memory(&self, message: &QueuedMessage) -> Option<PinnedBody> {
+    fn pin_body_in_memory(
+        &self,
+        message: &QueuedMessage,
+        known: &mut BlockInMemory,
+    ) -> Option<PinnedBody> {
         let len = message.record_len();
         match message.location() {
             MessageLocation::InLog { index, offset } => {
@@ -135,7 +142,7 @@ impl Shard {
             }
             MessageLocation::InBodyFile { file, offset } => {
                 let map = self.body_files.find_map(file)?;
-                map.is_in_memory(offset, len).then_some(PinnedBody::InBodyFile(map))
+                map.is_in_memory(offset, len, known).then_some(PinnedBody::InBodyFile(map))
             }
             MessageLocation::Expired => None,
         }
@@ -147,8 +154,9 @@ impl Shard {
         bounds: PageBounds,
     ) -> Option<(MailboxPage<PinnedBody>, Calendar)> {
         let mut from_files = 0;
+        let mut known = BlockInMemory::default();
         let pin = |message: &QueuedMessage| {
-            let pinned = self.pin_body_in_memory(message).ok_or(())?;
+            let pinned = self.pin_body_in_memory(message, &mut known).ok_or(())?;
             if !matches!(&pinned, PinnedBody::InLog(entry) if entry.is_cached()) {
                 from_files += 1;
             }

@@ -121,7 +121,6 @@ impl Shard {
 
     /// Like [`Self::fetch`], without the messages that have expired by the log time `now_ms`. The
     /// shard's own log time stands still between entries.
-    #[doc(hidden)]
     pub fn fetch_at(
         &self,
         device: &DeviceId,

@@ -26,7 +26,6 @@ impl Shard {
 
     /// Whether this device, or its whole user, was revoked since the Unix time `issued_at_ms`.
     #[must_use]
-    #[doc(hidden)]
     pub fn is_revoked(&self, device: &DeviceId, issued_at_ms: u64) -> bool {
         self.state().logins().is_revoked(device, issued_at_ms)
     }
@@ -46,14 +45,12 @@ impl Shard {
     /// How many of these revocations users have caused by removing their own devices. Before format 10,
     /// every revocation counts.
     #[must_use]
-    #[doc(hidden)]
     pub fn removal_count(&self) -> usize {
         self.state().logins().removal_count()
     }
 
     /// Like [`Self::removal_count`], for one user.
     #[must_use]
-    #[doc(hidden)]
     pub fn removal_count_of(&self, user: &[u8]) -> usize {
         self.state().logins().removal_count_of(user)
     }
@@ -114,7 +111,6 @@ impl Shard {
     }
 
     /// Like [`Self::session`], but for the primary device also the sessions of its tabs.
-    #[doc(hidden)]
     #[must_use]
     pub fn sessions_for(&self, device: &DeviceId) -> Vec<Session> {
         self.state().sessions().sessions_for(device).into_vec()
@@ -183,7 +179,6 @@ impl Shard {
     }
 
     /// Like [`Self::stat`], without the messages that have expired by the log time `now_ms`.
-    #[doc(hidden)]
     #[must_use]
     pub fn stat_at(&self, device: &DeviceId, now_ms: u64) -> MailboxStat {
         self.state().mailboxes().stat(device, now_ms)
@@ -218,42 +213,36 @@ impl Shard {
 
     /// The reply to a claim whose connection has the device's session already. `None` if the claim
     /// would change something, or if the session was revoked.
-    #[doc(hidden)]
     #[must_use]
     pub fn answer_repeated_claim(&self, claim: &Claim) -> Option<ClaimReply> {
         self.state().answer_repeated_claim(claim)
     }
 
     /// The reply to a claim that `apply` would not run, because it was repeated or cancelled.
-    #[doc(hidden)]
     #[must_use]
     pub fn answer_marked_claim(&self, claim: &Claim) -> Option<crate::command::Reply> {
         self.state().answer_marked_claim(claim)
     }
 
     /// The Unix time in milliseconds at which the client has made the claim of `session`.
-    #[doc(hidden)]
     #[must_use]
     pub fn claim_time_ms(&self, device: &DeviceId, session: &SessionRecord) -> u64 {
         self.state().claim_time_ms(device, session)
     }
 
     /// The status with which a marked call has ended. `None` if the id has no mark.
-    #[doc(hidden)]
     #[must_use]
     pub fn marked_status(&self, id: MarkId) -> Option<CommandStatus> {
         self.state().find_mark(id).map(|mark| mark.status)
     }
 
     /// When the last message of a mailbox was stored, in Unix milliseconds; 0 if it is empty.
-    #[doc(hidden)]
     #[must_use]
     pub fn newest_message_at_ms(&self, device: &DeviceId) -> u64 {
         self.state().mailboxes().newest_message_at_ms(device)
     }
 
     /// The gateway id and the incarnation of all sessions. The time does not grow with their number.
-    #[doc(hidden)]
     #[must_use]
     pub fn session_gateways(&self) -> BTreeSet<(u32, u64)> {
         self.state().sessions().session_gateways()
@@ -261,7 +250,6 @@ impl Shard {
 
     /// Visits the users from `cursor` on, until it has found `count_min` sessions of `gateways`.
     /// Returns these sessions, and the next cursor unless all users were visited.
-    #[doc(hidden)]
     #[must_use]
     pub fn find_sessions(
         &self,

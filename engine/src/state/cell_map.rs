@@ -21,7 +21,6 @@ const HAS_HASH_TAGS: u8 = 0x40;
 /// One cell's copy of the map, and its own part in moves.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(hidden)]
 pub struct CellMap {
     /// The same in all cells that belong together.
     pub id: [u8; 16],

@@ -65,17 +65,7 @@ pub struct WrongDirectory {
 }
 
 impl DirectoryKind {
-    /// Finds out what a directory holds. Reads its whole log, and changes nothing.
-    ///
-    /// # Errors
-    /// If the log is damaged, or open for writing.
-    #[doc(hidden)]
-    pub fn read(files: &dyn Files, dir: &Path) -> Result<Self, LogOpenError> {
-        let _lock = Log::lock_for_reading(files, dir)?;
-        Self::read_locked(files, dir)
-    }
-
-    /// Like [`Self::read`], for a caller that has locked the directory.
+    /// Like [`read_directory_kind`], for a caller that has locked the directory.
     pub(crate) fn read_locked(files: &dyn Files, dir: &Path) -> Result<Self, LogOpenError> {
         // A repeated restore first removes the old files, so the log may be incomplete.
         if list_if_present(files, dir)?.iter().any(|name| name == STORE_RESTORING_FILE) {
@@ -146,6 +136,15 @@ impl DirectoryKind {
     }
 }
 
+/// Finds out what a directory holds. Reads its whole log, and changes nothing.
+///
+/// # Errors
+/// If the log is damaged, or open for writing.
+pub fn read_directory_kind(files: &dyn Files, dir: &Path) -> Result<DirectoryKind, LogOpenError> {
+    let _lock = Log::lock_for_reading(files, dir)?;
+    DirectoryKind::read_locked(files, dir)
+}
+
 /// Opens the log of a node, if its directory is of an `accepted` kind.
 pub fn open_node_log<E: From<LogOpenError> + From<WrongDirectory>>(
     files: &Arc<dyn Files>,
@@ -161,7 +160,7 @@ pub fn open_node_log_read_only<E: From<LogOpenError> + From<WrongDirectory>>(
     files: &Arc<dyn Files>,
     dir: &Path,
 ) -> Result<Log, E> {
-    DirectoryKind::read(&**files, dir)?.require(dir, &[DirectoryKind::Node])?;
+    read_directory_kind(&**files, dir)?.require(dir, &[DirectoryKind::Node])?;
     let files: Arc<dyn Files> = Arc::new(ReadOnlyFiles(Arc::clone(files)));
     let options = LogOptions { writer: WriterMode::Stepped, ..LogOptions::default() };
     open_log(LogUse::ReadOnly, &files, dir, options, &[DirectoryKind::Node])

@@ -4,8 +4,12 @@ use std::{ops::Deref, sync::Arc, time::Duration};
 
 use super::{
     AsyncValueWatch, AsyncValues, BackendFuture, Store, StoreError, ValueBackend, ValueError,
-    Values, directory::Directory, embedded_directory::CallStyle, process::unblock,
-    scope::ValueScope, values::check_reply,
+    Values,
+    directory::{Directory, backend::keep_store_alive},
+    embedded_directory::CallStyle,
+    process::unblock,
+    scope::ValueScope,
+    values::check_reply,
 };
 use crate::{
     command::{Command, ValueReply},
@@ -74,7 +78,8 @@ impl AsyncStore {
     /// The session directory and the offline queue. Like a clone, it keeps the store open.
     #[must_use]
     pub fn directory(&self) -> Directory {
-        self.store.directory.to_directory(CallStyle::Async).keep_alive(self.store.clone())
+        let directory = self.store.directory.to_directory(CallStyle::Async);
+        keep_store_alive(directory, self.store.clone())
     }
 
     /// Selects the namespace for all methods but [`Self::run`].
@@ -101,15 +106,6 @@ impl AsyncStore {
         }
         let store = Arc::clone(&self.store);
         unblock(move || call(&store)).await
-    }
-
-    /// Makes any calls of [`Values`], such as those of its iterators. See [`Self::run`].
-    pub async fn with_values<T: Send + 'static>(
-        &self,
-        call: impl FnOnce(Values<'_>) -> T + Send + 'static,
-    ) -> T {
-        let values = self.values.clone();
-        self.run(move |store| call(Values { store, scope: values.scope() })).await
     }
 
     /// See [`AsyncValues::get`].

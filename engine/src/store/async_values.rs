@@ -51,19 +51,6 @@ impl AsyncValues {
         Self { backend, turns, fences: None, allows_stale: false, namespace, user: None }
     }
 
-    /// The values of a cluster. The backend must keep the request id of each write.
-    #[doc(hidden)]
-    pub fn new(backend: Arc<dyn ValueBackend>) -> Self {
-        Self { fences: Some(Arc::default()), ..Self::embedded(backend, UpdateTurns::default()) }
-    }
-
-    /// The same values through a backend whose `get` may be stale.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_stale_backend(&self, backend: Arc<dyn ValueBackend>) -> Self {
-        Self { backend, allows_stale: true, ..self.clone() }
-    }
-
     /// See [`Values::in_namespace`](crate::Values::in_namespace).
     #[must_use]
     pub fn in_namespace(&self, namespace: impl AsRef<[u8]>) -> Self {
@@ -377,4 +364,18 @@ impl AsyncValues {
         let prefix = self.fence_prefix(prefix.as_ref()).await?;
         self.backend.watch(prefix).await
     }
+}
+
+/// The values of a cluster. The backend must keep the request id of each write.
+pub fn cluster_values(backend: Arc<dyn ValueBackend>) -> AsyncValues {
+    AsyncValues {
+        fences: Some(Arc::default()),
+        ..AsyncValues::embedded(backend, UpdateTurns::default())
+    }
+}
+
+/// The same values through a backend whose `get` may be stale.
+#[must_use]
+pub fn with_stale_backend(values: &AsyncValues, backend: Arc<dyn ValueBackend>) -> AsyncValues {
+    AsyncValues { backend, allows_stale: true, ..values.clone() }
 }

@@ -9,12 +9,10 @@ use crate::{
 };
 
 /// What a call of a [`ValueBackend`] returns.
-#[doc(hidden)]
 pub type BackendFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, ValueError>> + Send + 'a>>;
 
 /// The store behind [`AsyncValues`](crate::AsyncValues). It is for the crates of this project, and may
 /// change.
-#[doc(hidden)]
 pub trait ValueBackend: Send + Sync {
     /// Fails if the store is closed, or if this process must not use it or any of its locks.
     fn check_usable(&self) -> Result<(), ValueError> {
@@ -31,7 +29,7 @@ pub trait ValueBackend: Send + Sync {
     /// it is the caller's turn.
     fn get_for_update(&self, key: ValueKey, conflicts: u32) -> BackendFuture<'_, Option<Value>>;
     /// Commits a `WriteValue` or a `WriteBatch` under the store's memory limit. A refusal is an error:
-    /// see [`ValueError::check_outcome`].
+    /// see [`ValueReply::check_outcome`].
     fn write(&self, command: Command) -> BackendFuture<'_, ValueReply>;
     /// See [`Values::scan`](crate::Values::scan).
     fn scan(

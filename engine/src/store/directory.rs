@@ -87,18 +87,6 @@ impl fmt::Debug for Directory {
 }
 
 impl Directory {
-    #[doc(hidden)]
-    pub fn new(backend: Arc<dyn DirectoryBackend>) -> Self {
-        Self { backend, _store: None }
-    }
-
-    /// Keeps `store` alive as long as this directory, its clones or their connections.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn keep_alive(self, store: Arc<dyn Any + Send + Sync>) -> Self {
-        Self { _store: Some(store), ..self }
-    }
-
     /// Each call makes this check before it takes a lock.
     fn check_process(&self) -> Result<(), DirectoryError> {
         if self.backend.is_forked() { Err(DirectoryError::Forked) } else { Ok(()) }

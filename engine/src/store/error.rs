@@ -215,13 +215,12 @@ impl ValueError {
             _ => false,
         }
     }
+}
 
-    /// A [`Self::Cluster`] for a write that may have taken effect.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn unknown_outcome(message: String) -> Self {
-        Self::Cluster(Box::new(UnknownOutcomeError(message)))
-    }
+/// A [`ValueError::Cluster`] for a write that may have taken effect.
+#[must_use]
+pub fn unknown_outcome(message: String) -> ValueError {
+    ValueError::Cluster(Box::new(UnknownOutcomeError(message)))
 }
 
 impl StoreError {

@@ -85,8 +85,8 @@ impl Store {
     }
 
     /// Does now what the store's thread does once a second: frees expired data, checks the files,
-    /// and defragments and compacts if that is due. A store with `WriterMode::Stepped` has no such
-    /// thread.
+    /// and defragments and compacts if that is due. It lets a test with a
+    /// [`ManualClock`](crate::ManualClock) see the effect at once.
     pub fn step_upkeep(&self) {
         if self.check_writable().is_ok() {
             self.upkeep.run_round(|| false);
@@ -97,7 +97,7 @@ impl Store {
     /// [`Self::restore`] makes a store of the backup, and `switchboard backup restore` a cluster.
     ///
     /// No other call waits for `out`. The data of that moment keeps its memory and its disk space
-    /// until the call returns.
+    /// until the call returns. So a slow backup can double the memory in use.
     pub fn back_up(&self, mut out: impl Write) -> Result<(), ExportError> {
         self.committer.check_usable().map_err(io::Error::other)?;
         self.shard.export_beside_checkpoints(&mut out)

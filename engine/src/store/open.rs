@@ -50,7 +50,9 @@ use crate::{
     storage::{
         backup::BackupReader,
         hold_data_dir,
-        owner::{DirectoryKind, STORE_RESTORING_FILE, list_store_folders, open_log},
+        owner::{
+            DirectoryKind, STORE_RESTORING_FILE, list_store_folders, open_log, read_directory_kind,
+        },
     },
 };
 
@@ -418,7 +420,7 @@ fn load_shard(
 fn begin_restore(files: &Arc<dyn Files>, dir: &Path) -> Result<(), StoreOpenError> {
     let accepted = [DirectoryKind::Unused, DirectoryKind::UnfinishedStoreRestore];
     // Locking creates a file, and a refusal must change nothing.
-    DirectoryKind::read(&**files, dir)?.require(dir, &accepted)?;
+    read_directory_kind(&**files, dir)?.require(dir, &accepted)?;
     let _lock = log::create_and_lock(&**files, dir)?;
     let kind = DirectoryKind::read_locked(&**files, dir)?;
     kind.require(dir, &accepted)?;

@@ -154,31 +154,25 @@ pub(super) fn allow_conflict<T>(result: Result<T, ValueError>) -> Result<Option<
     }
 }
 
-impl ValueError {
-    /// The error for the outcome of a write, if it is one. `version` is that of the reply.
-    #[doc(hidden)]
-    pub fn check_outcome(
-        outcome: ValueOutcome,
-        version: u64,
-        memory_bytes_max: u64,
-    ) -> Result<(), Self> {
-        Err(match outcome {
+impl ValueReply {
+    /// Returns the error for the outcome of the write, if it is one.
+    pub fn check_outcome(self, memory_bytes_max: u64) -> Result<(), ValueError> {
+        Err(match self.outcome {
             ValueOutcome::Applied | ValueOutcome::NotFound => return Ok(()),
-            ValueOutcome::ConditionFailed | ValueOutcome::Superseded => Self::Conflict { version },
-            // Of the calls of a store, only an increment depends on the kind.
-            ValueOutcome::NotAnInteger | ValueOutcome::WrongKind => Self::NotAnInteger,
-            ValueOutcome::Overflow => Self::Overflow,
-            ValueOutcome::MemoryFull | ValueOutcome::TooManyFields => {
-                Self::MemoryFull { bytes_max: memory_bytes_max }
+            ValueOutcome::ConditionFailed | ValueOutcome::Superseded => {
+                ValueError::Conflict { version: self.version }
             }
-            ValueOutcome::UserFull => Self::UserFull,
+            // Of the calls of a store, only an increment depends on the kind.
+            ValueOutcome::NotAnInteger | ValueOutcome::WrongKind => ValueError::NotAnInteger,
+            ValueOutcome::Overflow => ValueError::Overflow,
+            ValueOutcome::MemoryFull | ValueOutcome::TooManyFields => {
+                ValueError::MemoryFull { bytes_max: memory_bytes_max }
+            }
+            ValueOutcome::UserFull => ValueError::UserFull,
         })
     }
-}
 
-impl ValueReply {
     /// Builds the reply that another node has given, for a [`ValueBackend`](crate::store::ValueBackend).
-    #[doc(hidden)]
     #[must_use]
     pub fn from_remote(outcome: ValueOutcome, version: u64, number: i64) -> Self {
         Self { outcome, version, number }

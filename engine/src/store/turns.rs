@@ -31,7 +31,6 @@ const UPDATE_STALL_INTERVAL: Duration = Duration::from_secs(1);
 const UPDATE_CONFLICTS_MAX: u32 = 2;
 
 /// The queues of the keys that are being updated. Clones share them.
-#[doc(hidden)]
 #[derive(Clone, Default)]
 pub struct UpdateTurns {
     queues: Arc<Mutex<TurnQueues>>,
@@ -205,7 +204,6 @@ impl UpdateTurns {
 }
 
 /// Dropping it passes the turn on.
-#[doc(hidden)]
 pub struct UpdateTurn {
     turns: UpdateTurns,
     key: ValueKey,

@@ -19,11 +19,14 @@ const ITERATOR_PAGE_MAX: usize = 256;
 
 pub(super) fn check_reply(reply: &Reply, memory_bytes_max: u64) -> Result<ValueReply, ValueError> {
     let &Reply::Value(reply) = reply else { return Err(refused_error(reply).into()) };
-    ValueError::check_outcome(reply.outcome, reply.version, memory_bytes_max)?;
+    reply.check_outcome(memory_bytes_max)?;
     Ok(reply)
 }
 
 /// The values of one namespace: those of one user, or those that belong to no user.
+///
+/// After you correct a wrong clock, new values expire on time. Values that a read has found expired stay
+/// expired. `Debug` prints no value and no key.
 ///
 /// ```
 /// use std::time::Duration;
@@ -304,6 +307,9 @@ impl<'a> Values<'a> {
     }
 
     /// Follows all later changes of the values whose keys have `prefix`.
+    ///
+    /// No write waits for a watch. If very many values expire at once, a slow watcher can delay their
+    /// removal by up to 30 s.
     pub fn watch(self, prefix: impl AsRef<[u8]>) -> Result<ValueWatch, ValueError> {
         self.store.check_usable()?;
         Ok(ValueWatch::start(self.store, self.scope.key(prefix.as_ref())?))
@@ -428,16 +434,6 @@ impl<'a> ValueIter<'a> {
         Ok(Some(first))
     }
 
-    /// Lists the values without their bytes, so it reads no file.
-    #[doc(hidden)]
-    pub fn into_infos(mut self) -> Result<Vec<ValueInfo>, ValueError> {
-        let mut infos = Vec::new();
-        while let Some(info) = self.next_info(ScanDirection::Forward)? {
-            infos.extend(self.values.keep_if_live(info));
-        }
-        Ok(infos)
-    }
-
     /// Returns the names that were not yielded, and leaves the iterator at its end.
     fn take_rest(&mut self) -> Result<Option<NameRange>, ValueError> {
         let mut rest = mem::replace(&mut self.rest, Ok(None))?;
@@ -459,6 +455,15 @@ impl<'a> ValueIter<'a> {
         }
         Ok(None)
     }
+}
+
+/// Lists the values without their bytes, so it reads no file.
+pub fn list_infos(mut iter: ValueIter<'_>) -> Result<Vec<ValueInfo>, ValueError> {
+    let mut infos = Vec::new();
+    while let Some(info) = iter.next_info(ScanDirection::Forward)? {
+        infos.extend(iter.values.keep_if_live(info));
+    }
+    Ok(infos)
 }
 
 impl Iterator for ValueIter<'_> {

@@ -90,12 +90,10 @@ pub struct ValueEvent {
     pub version: u64,
 }
 
-impl ValueEvent {
-    #[doc(hidden)]
-    #[must_use]
-    pub fn new(change: ValueChange, key: Vec<u8>, version: u64) -> Self {
-        Self { change, key, version }
-    }
+/// Builds an event that a backend reports.
+#[must_use]
+pub fn value_event(change: ValueChange, key: Vec<u8>, version: u64) -> ValueEvent {
+    ValueEvent { change, key, version }
 }
 
 /// Does not print the key, which is often a secret.
@@ -116,20 +114,14 @@ impl fmt::Debug for AsyncValueWatch {
 }
 
 impl AsyncValueWatch {
-    /// `events` must end instead of skipping a change.
-    #[doc(hidden)]
-    pub fn new(events: impl Stream<Item = ValueEvent> + Send + 'static) -> Self {
-        Self(Box::pin(events.fuse()))
-    }
-
     pub(super) fn of_store(store: &Store, prefix: ValueKey) -> Self {
         let mut changes = store.shard.queue_changes(prefix, ChangeQueueOptions::default());
         let owner = store.committer.owner;
         let changes = stream::poll_fn(move |context| {
             if owner.is_forked() { Poll::Ready(None) } else { changes.poll_next_unpin(context) }
         });
-        Self::new(changes.map(|(change, info): (_, ValueInfo)| {
-            ValueEvent::new(change, info.key().to_vec(), info.version())
+        value_watch(changes.map(|(change, info): (_, ValueInfo)| {
+            value_event(change, info.key().to_vec(), info.version())
         }))
     }
 
@@ -141,6 +133,11 @@ impl AsyncValueWatch {
     pub async fn wait(&mut self) -> Result<ValueEvent, ValueError> {
         self.0.next().await.ok_or(ValueError::WatchEnded)
     }
+}
+
+/// Builds the watch of a backend. `events` must end instead of skipping a change.
+pub fn value_watch(events: impl Stream<Item = ValueEvent> + Send + 'static) -> AsyncValueWatch {
+    AsyncValueWatch(Box::pin(events.fuse()))
 }
 
 impl Stream for AsyncValueWatch {

@@ -56,7 +56,7 @@ impl ValueLimitError {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum KeyRouting {
-    /// For clusters that had several shards or cells before [`FORMAT_HASH_TAGS`](crate::FORMAT_HASH_TAGS).
+    /// For clusters that had several shards or cells before [`FORMAT_HASH_TAGS`](crate::format::replayed::FORMAT_HASH_TAGS).
     #[default]
     WholeKey,
     /// The bytes between the first `{` and the next `}`, if there are any, as in Redis Cluster.
@@ -101,7 +101,6 @@ fn find_hash_tag(key: &[u8]) -> Option<&[u8]> {
 
 /// Names a value, or all values whose keys have a prefix.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[doc(hidden)]
 pub struct ValueKey(SmallVec<[u8; INLINE_BYTES]>);
 
 /// A derived one would copy byte by byte.

@@ -86,7 +86,7 @@ async fn a_snapshot_that_ends_inside_the_log_keeps_the_later_entries() {
     answer(source, PeerRequest::Append(committed)).await;
     answer(follower, PeerRequest::Append(append(None, 5))).await;
     wait_until("the source applies", || source.meta().shard().applied() == Some(last)).await;
-    let mut partial = follower.begin_snapshot().unwrap();
+    let mut partial = follower.create_snapshot_file().unwrap();
     let mut export = Vec::new();
     source.meta().shard().export(&mut export).unwrap();
     partial.write(&export).unwrap();

@@ -117,7 +117,7 @@ async fn a_snapshot_is_refused_if_the_disk_has_no_room_for_it() {
     let cluster = LocalCluster::with_meta_group().await;
     let leader = cluster.write_to_meta(vec![set_node_command(10)]).await;
     let full = cluster.nodes.iter().find(|node| !node.meta().is_leader()).expect("a follower");
-    let mut partial = full.begin_snapshot().expect("room for the file");
+    let mut partial = full.create_snapshot_file().expect("room for the file");
     let mut export = Vec::new();
     leader.meta().shard().export(&mut export).expect("exported");
     partial.write(&export).expect("written");

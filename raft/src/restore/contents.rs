@@ -20,7 +20,6 @@ const MESSAGE_MEMORY_BYTES: u64 = 64;
 const DEDUP_ID_MEMORY_BYTES: u64 = 24;
 
 /// The size of one replica of a group.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default)]
 pub struct GroupSize {
     /// Its part of the backup.
@@ -32,7 +31,6 @@ pub struct GroupSize {
 }
 
 /// What a verified backup holds.
-#[doc(hidden)]
 pub struct BackupContents {
     /// The backup's manifest.
     pub manifest: Manifest,
@@ -55,10 +53,13 @@ impl std::fmt::Debug for BackupContents {
 }
 
 impl BackupContents {
-    /// Does what [`verify`](crate::verify) does.
+    /// Reads a whole backup, and checks its structure, its checksums and the state of every group.
+    ///
+    /// The backup of an embedded store has one group, and zeros for its cluster id and its time.
+    /// `on_progress` gets the number of bytes read, after each group.
     ///
     /// # Errors
-    /// See [`VerifyError`].
+    /// See [`VerifyError`]. Damage is reported with its offset.
     pub fn read(
         input: &mut dyn Read,
         mut on_progress: impl FnMut(u64),

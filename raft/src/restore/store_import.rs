@@ -10,9 +10,12 @@
 use std::io::{self, Read};
 use std::path::Path;
 
-use switchboard_engine::internal::backup::{Manifest, Part};
 use switchboard_engine::internal::log::{Log, Record};
 use switchboard_engine::internal::owner::{STORE_GROUP, open_node_log};
+use switchboard_engine::internal::{
+    backup::{Manifest, Part},
+    owner::read_directory_kind,
+};
 use switchboard_engine::{
     DirectoryKind, ImportError, Options, Store,
     internal::{ExportHeader, Shard},
@@ -39,13 +42,13 @@ const FILES_BEFORE_DISK_ID: [&str; 5] =
 /// See [`RestoreError`].
 pub fn import_store(source: &Path, node: &NodeOptions) -> Result<(), RestoreError> {
     use DirectoryKind::{NewNode, Node, Unused};
-    let target = DirectoryKind::read(&*node.files, &node.data_dir)?;
+    let target = read_directory_kind(&*node.files, &node.data_dir)?;
     target.require(&node.data_dir, &[Unused, NewNode, Node])?;
     let imported = ImportMark::read(node)?.import_id();
     if target == Node && imported.is_none() {
         return Ok(());
     }
-    if imported.is_some() && DirectoryKind::read(&*node.files, source)? == Unused {
+    if imported.is_some() && read_directory_kind(&*node.files, source)? == Unused {
         return Ok(());
     }
     let store = open_store(source, node)?;
@@ -59,7 +62,7 @@ pub fn import_store(source: &Path, node: &NodeOptions) -> Result<(), RestoreErro
     Err(RestoreError::StoreChanged { path: source.to_owned() })
 }
 
-/// Like [`restore_with_values`](crate::restore_with_values), from the directory of a closed [`Store`].
+/// Like [`restore`](crate::restore()), from the directory of a closed [`Store`].
 ///
 /// # Errors
 /// See [`RestoreError`].
@@ -88,7 +91,7 @@ pub(super) fn restore_backup(
 pub(super) fn check_empty_or_interrupted(options: &RestoreOptions) -> Result<(), RestoreError> {
     let Err(refusal) = check_empty(&options.data_dir) else { return Ok(()) };
     let node = node_options(options);
-    let is_interrupted = match DirectoryKind::read(&*node.files, &node.data_dir) {
+    let is_interrupted = match read_directory_kind(&*node.files, &node.data_dir) {
         // The log is created before the mark.
         Ok(DirectoryKind::Unused) => has_only_new_log(&node),
         Ok(DirectoryKind::NewNode) => ImportMark::read(&node)? == ImportMark::Unfinished,
@@ -110,7 +113,7 @@ fn node_options(options: &RestoreOptions) -> NodeOptions {
 }
 
 fn open_store(source: &Path, node: &NodeOptions) -> Result<Store, RestoreError> {
-    DirectoryKind::read(&*node.files, source)?.require(source, &[DirectoryKind::Store])?;
+    read_directory_kind(&*node.files, source)?.require(source, &[DirectoryKind::Store])?;
     if lies_inside(&node.data_dir, source) {
         return Err(RestoreError::InsideSource { path: node.data_dir.clone() });
     }

@@ -2,12 +2,13 @@
 //!
 //! ```text
 //! stored message, device not connected ─▶ Schedule ─▶ look up the push token at the store
-//! connection lost before the message   ─▶   ▲              ├─▶ WakeUpQueue ─▶ webhook
-//! was acknowledged                          │              └─▶ WakeUpQueue ─▶ one push service
+//! the store reports a session that has ─▶   ▲              ├─▶ WakeUpQueue ─▶ webhook
+//! ended with a message unread               │              └─▶ WakeUpQueue ─▶ one push service
 //!                                           └── failed, or queue full ──┘
 //! ```
 //! A wake-up carries no message, and a lost wake-up only delays messages. So all state is in memory
-//! and bounded. When the limit is reached, further wake-ups are dropped and counted.
+//! and bounded. When the limit is reached, the wake-ups of new messages are dropped and counted. A
+//! report of the store waits instead.
 //!
 //! Two wake-ups of a device are at least `push.interval_ms` apart, unless the first one failed.
 //! Before each wake-up, the device's push token is looked up at the store. If the lookup shows that
@@ -35,12 +36,13 @@ mod webhook;
 
 use std::{sync::Arc, time::Duration};
 
+use ::metrics::Counter;
 use switchboard_api::silent_message::is_silent;
 use switchboard_api::v1::{
     DeviceRef, ItemStatus, enqueue_request, enqueue_response, message::Kind, stat_request,
     stat_response,
 };
-use switchboard_sdk::{Client, Lane, PerLane};
+use switchboard_sdk::{Client, Lane, PerLane, internal::ClientInternals as _};
 use tokio::{sync::Semaphore, task::JoinSet, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::debug;
@@ -66,6 +68,9 @@ use crate::{config::PushConfig, limits::WAKE_UPS_DRAIN_TIMEOUT};
 /// Maximum number of devices of one other cell whose look-up is in flight. Further ones are
 /// postponed.
 const LOOKUP_DEVICES_PER_CELL_MAX: usize = 4_096;
+
+/// The device that tabs stand for.
+const PRIMARY_DEVICE: u32 = 1;
 
 /// Schedules wake-ups and sends them in a task.
 pub(crate) struct Notifier {
@@ -124,12 +129,9 @@ impl Notifier {
         }
     }
 
-    /// Schedules wake-ups for devices that may have lost their connection before they got a
-    /// message. A device that connects again before its wake-up is due gets no wake-up.
-    pub(crate) fn schedule_disconnected(&self, devices: Vec<DeviceRef>) {
-        if !devices.is_empty() {
-            self.schedule.add_disconnected(devices.into_iter());
-        }
+    /// Wakes the devices that the store has reported. Returns when the store need not repeat them.
+    pub(crate) async fn wake_up_reported(&self, devices: Vec<DeviceRef>) {
+        self.schedule.add_reported(devices).await;
     }
 
     /// Sends all scheduled wake-ups at once, without retries, and ends the tasks.
@@ -177,48 +179,63 @@ impl WakeUpTask {
     /// Looks up the push tokens of the devices, and queues a wake-up for each device that still
     /// needs one.
     async fn wake_up(&self, devices: Vec<DueDevice>) {
-        let item = |due: &DueDevice| {
-            let device = Some(due.device.clone());
-            stat_request::Item { device, with_push_token: true }
-        };
-        let results = match self.store.stat(devices.iter().map(item).collect()).await {
-            Ok(results) => results,
-            Err(error) => {
-                debug!(%error, "push token lookup failed");
-                Vec::new()
+        let results = self.store.stat(build_lookups(&devices)).await;
+        let mut doubtful = Vec::new();
+        for (due, found) in self.postpone_unanswered(devices, results) {
+            let seems_needless =
+                found.connected || found.messages == 0 || found.push_token.is_empty();
+            // The store has just found the opposite, so the answer may come from a stale replica.
+            if seems_needless && self.schedule.is_reported(&due.device) {
+                doubtful.push(due);
+            } else {
+                self.queue_wake_up(due, found);
             }
-        };
-        let mut results = results.into_iter();
+        }
+        if doubtful.is_empty() {
+            return;
+        }
+        let results = self.store.stat_at_leaders(build_lookups(&doubtful)).await;
+        for (due, found) in self.postpone_unanswered(doubtful, results) {
+            self.queue_wake_up(due, found);
+        }
+    }
+
+    /// Returns the other devices, each with its result.
+    fn postpone_unanswered(
+        &self,
+        devices: Vec<DueDevice>,
+        results: Result<Vec<stat_response::Result>, switchboard_sdk::Error>,
+    ) -> Vec<(DueDevice, stat_response::Result)> {
+        let results = results.inspect_err(|error| debug!(%error, "push token lookup failed"));
+        let mut results = results.unwrap_or_default().into_iter();
+        let mut answered = Vec::new();
         for due in devices {
             match results.next() {
-                Some(result) if result.status() == ItemStatus::Ok => {
-                    self.queue_wake_up(due, result);
-                }
+                Some(result) if result.status() == ItemStatus::Ok => answered.push((due, result)),
                 Some(_) | None => self.postpone_lookup(due),
             }
         }
+        answered
+    }
+
+    fn skip_wake_up(&self, due: &DueDevice, reason: &Counter) {
+        reason.increment(1);
+        self.schedule.complete(&due.device);
     }
 
     fn queue_wake_up(&self, due: DueDevice, found: stat_response::Result) {
         let metrics = &self.schedule.metrics;
         let stat_response::Result { connected, messages, push_token, expires_at_ms, .. } = found;
         if connected || messages == 0 {
-            metrics.not_needed.increment(1);
-            return;
+            return self.skip_wake_up(&due, &metrics.not_needed);
         }
         let ChannelQueues { webhook, web_push, native } = &self.queues;
         let refused = match PushToken::parse(&push_token, &self.web_push_hosts) {
-            PushToken::Missing => {
-                metrics.without_token.increment(1);
-                return;
-            }
-            PushToken::Refused => {
-                metrics.bad_token.increment(1);
-                return;
-            }
+            PushToken::Missing => return self.skip_wake_up(&due, &metrics.without_token),
+            PushToken::Refused => return self.skip_wake_up(&due, &metrics.bad_token),
             PushToken::WebPush { service, subscription } => {
                 let Some(queue) = web_push.get(service) else {
-                    return metrics.no_channel.increment(1);
+                    return self.skip_wake_up(&due, &metrics.no_channel);
                 };
                 let request =
                     WebPushRequest { due, push_token, subscription, messages, expires_at_ms };
@@ -230,7 +247,7 @@ impl WakeUpTask {
                 let (queue, channel) = match (native, webhook) {
                     (Some((sender, queue)), _) => (queue, metrics.of_native(sender)),
                     (None, Some(queue)) => (queue, &metrics.webhook),
-                    (None, None) => return metrics.no_channel.increment(1),
+                    (None, None) => return self.skip_wake_up(&due, &metrics.no_channel),
                 };
                 let wake_up = WakeUp { due, push_token, messages, expires_at_ms };
                 queue.push(wake_up).err().map(|wake_up| (wake_up.due, channel))
@@ -245,7 +262,16 @@ impl WakeUpTask {
     }
 }
 
-/// Returns the devices that have the message in their mailbox but no session.
+fn build_lookups(devices: &[DueDevice]) -> Vec<stat_request::Item> {
+    let item = |due: &DueDevice| {
+        let device = Some(due.device.clone());
+        stat_request::Item { device, with_push_token: true }
+    };
+    devices.iter().map(item).collect()
+}
+
+/// Returns the devices that have the message in their mailbox but no session. An open tab counts as a
+/// session of the primary device.
 ///
 /// A message answered DUPLICATE counts too: if the store's answer to the first attempt was lost, no
 /// wake-up has been scheduled yet. Receipts, silent messages and those of a muted
@@ -259,19 +285,24 @@ fn offline_devices<'a>(
     let from_user = item.from.as_ref().map_or(&[][..], |from| &from.user);
     let user =
         user.filter(|user| !result.is_muted && !is_silent(&item.message_id, from_user, user));
-    let is_connected = |number: u32| {
-        let mut devices = result.sessions.iter().filter_map(|session| session.device.as_ref());
-        devices.any(|device| device.device == number)
-    };
     let is_stored = |stored: &&enqueue_response::Stored| {
         matches!(stored.status(), ItemStatus::Ok | ItemStatus::Duplicate) && stored.seq != 0
     };
     user.into_iter().flat_map(move |user| {
         let stored = result.stored.iter().filter(is_stored);
         stored
-            .filter(move |stored| !is_connected(stored.device))
+            .filter(|stored| !stored.is_tab && !is_online(result, stored.device))
             .map(|stored| DeviceRef { user: user.clone(), device: stored.device })
     })
+}
+
+fn is_online(result: &enqueue_response::Result, number: u32) -> bool {
+    let has_session = |number: u32| {
+        let mut devices = result.sessions.iter().filter_map(|session| session.device.as_ref());
+        devices.any(|device| device.device == number)
+    };
+    let has_open_tab = || result.stored.iter().any(|it| it.is_tab && has_session(it.device));
+    has_session(number) || (number == PRIMARY_DEVICE && has_open_tab())
 }
 
 #[cfg(test)]
@@ -280,6 +311,10 @@ mod tests {
     use switchboard_api::v1::{SessionInfo, enqueue_response::Stored};
 
     use super::*;
+
+    fn stored_for(device: u32, is_tab: bool) -> Stored {
+        Stored { device, seq: 1, prev_seq: 0, status: ItemStatus::Ok.into(), is_tab }
+    }
 
     fn devices_to_wake_up(kind: Kind, status: ItemStatus) -> Vec<u32> {
         let user = Bytes::from_static(b"bob");
@@ -290,6 +325,7 @@ mod tests {
             seq,
             prev_seq: 0,
             status: status.into(),
+            is_tab: false,
         };
         let result = enqueue_response::Result {
             status: status.into(),
@@ -321,13 +357,24 @@ mod tests {
             let to = device("bob");
             let message_id = id.to_vec().into();
             let item = enqueue_request::Item { from, to, message_id, ..Default::default() };
-            let stored = Stored { device: 1, seq: 1, prev_seq: 0, status: ItemStatus::Ok.into() };
+            let stored = stored_for(1, false);
             let result = enqueue_response::Result { stored: vec![stored], ..Default::default() };
             offline_devices(&item, &result).count()
         };
         let silent = switchboard_api::silent_message::id([7; 16]);
         assert_eq!(wake_ups("bob", silent), 0);
         assert_eq!((wake_ups("alice", silent), wake_ups("bob", [7; 16])), (1, 1));
+    }
+
+    #[test]
+    fn a_tab_is_never_offline_and_stands_for_the_primary_device_while_its_gateway_lives() {
+        let device = |device| Some(DeviceRef { user: "bob".into(), device });
+        let item = enqueue_request::Item { to: device(0), ..Default::default() };
+        let stored = vec![stored_for(1, false), stored_for(2, false), stored_for(700, true)];
+        let mut result = enqueue_response::Result { stored, ..Default::default() };
+        assert!(offline_devices(&item, &result).map(|it| it.device).eq([1, 2]));
+        result.sessions.push(SessionInfo { device: device(700), ..Default::default() });
+        assert!(offline_devices(&item, &result).map(|it| it.device).eq([2]));
     }
 
     #[test]

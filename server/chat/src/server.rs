@@ -16,7 +16,9 @@ use switchboard_process::{
     tls::CredentialsError,
     tls::report_expiry,
 };
-use switchboard_sdk::{Alarms, Client, ClientOptions, Lease, Load, Registration};
+use switchboard_sdk::{
+    Alarms, Client, ClientOptions, Lease, Load, Registration, internal::ClientInternals as _,
+};
 use switchboard_transport::{InProcessNetwork, InboundStreams};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -144,13 +146,8 @@ fn launch(config: &ChatConfig, local: &InProcessNetwork) -> Result<ChatServer, C
     let notifier = Notifier::start(&config.push, store.clone(), &stop)?;
     let events = EventWebhook::start(config, store.background_tasks())?;
     let gateways = store.watch_gateways(Kind::Gateway);
-    let dispatcher = PushDispatcher::start(
-        gateways,
-        credentials.clone(),
-        local.clone(),
-        notifier.clone(),
-        tasks.clone(),
-    );
+    let dispatcher =
+        PushDispatcher::start(gateways, credentials.clone(), local.clone(), tasks.clone());
     let inbound = Arc::default();
     let state = (store.alarms(), advertise.clone(), dispatcher.clone(), Arc::clone(&inbound));
     tasks.start("reachability", state, |(alarms, advertise, dispatcher, inbound)| {

@@ -14,7 +14,7 @@ use std::{
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream::FuturesUnordered};
 use switchboard_api::v1::{ItemStatus, Read};
-use switchboard_sdk::{Client, Error, Lane, LocatedUsers, PerLane};
+use switchboard_sdk::{Client, Error, Lane, LocatedUsers, PerLane, internal::ClientInternals as _};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};

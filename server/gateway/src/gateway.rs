@@ -3,8 +3,8 @@
 use std::{io, sync::Arc, time::Duration};
 
 use switchboard_api::v1::{DeviceRef, SessionInfo};
-use switchboard_process::tasks::{spawn, spawn_tracked};
-use switchboard_sdk::{Alarms, Client, Lease};
+use switchboard_process::tasks::spawn;
+use switchboard_sdk::{Alarms, Client, Lease, internal::ClientInternals as _};
 use switchboard_transport::InProcessNetwork;
 use tokio::sync::{Notify, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -31,9 +31,6 @@ use crate::{
 
 /// The session of a redirected device is released after this time.
 const REDIRECTED_RELEASE_DELAY: Duration = Duration::from_secs(5);
-
-/// How long a shutdown waits for the release of a device that has to be woken up.
-const RELEASE_AT_SHUTDOWN_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) struct Gateway {
     pub(crate) config: GatewayConfig,
@@ -198,30 +195,13 @@ impl RegisteredConnection {
         self.handle.set_token_expires_at_s(token.expires_at_s);
     }
 
-    /// Releases the session of a connection that has ended. A device that has missed messages is
-    /// woken up unless it connects again.
-    ///
-    /// Does not wait, so that the caller can free the socket at once.
-    pub(crate) fn release(self, has_missed_messages: bool) {
-        let session = self.handle.release_item();
-        let has_missed = self.handle.close() || has_missed_messages;
-        let missing_device = has_missed.then(|| self.handle.device_ref());
-        let gateway = self.gateway.clone();
+    /// Releases the session of a connection that has ended. Does not wait, so that the caller can free
+    /// the socket at once.
+    pub(crate) fn release(self) {
+        self.handle.close();
+        let released = self.gateway.store.release(self.handle.release_item());
         drop(self);
-        let released = gateway.store.release(session);
-        let Some(device) = missing_device else {
-            spawn(released);
-            return;
-        };
-        // Until the release, the device counts as connected, and no chat would wake it up.
-        let reports = gateway.reports.clone();
-        let reported = spawn(async move {
-            released.await;
-            reports.report_missed_messages(device);
-        });
-        spawn_tracked(&gateway.tasks, async move {
-            let _ = tokio::time::timeout(RELEASE_AT_SHUTDOWN_MAX, reported).await;
-        });
+        spawn(released);
     }
 
     /// Releases the session of a redirected device, unless the device has replaced it meanwhile.
@@ -309,26 +289,16 @@ pub(crate) mod tests {
     #[tokio::test]
     async fn while_the_queue_is_full_only_releases_wait_and_not_the_tasks_of_connections() {
         let (gateway, _store) = start_with_silent_store();
-        let register = || {
-            gateway.register(
-                gateway.connections.new_id(),
-                &DeviceRef::default(),
-                TokenGrant::UNLIMITED,
-                1,
-            )
-        };
-        let missed = register();
-        let read = register();
-        let ids = [&missed, &read].map(|connection| connection.handle.connection_id);
+        let id = gateway.connections.new_id();
+        let connection = gateway.register(id, &DeviceRef::default(), TokenGrant::UNLIMITED, 1);
         // The queue fills up, because its driver cannot run until this test yields.
         for _ in 0..switchboard_sdk::internal::SessionCalls::QUEUED_MAX {
-            gateway.store.try_release(missed.handle.release_item());
+            gateway.store.try_release(connection.handle.release_item());
         }
         let tasks_before = gateway.tasks.len();
-        missed.release(true);
-        read.release(false);
-        assert_eq!(ids.map(|id| gateway.connections.get(id).is_some()), [false, false]);
-        assert_eq!(gateway.tasks.len(), tasks_before + 1, "a shutdown waits for the first release");
+        connection.release();
+        assert!(gateway.connections.get(id).is_none());
+        assert_eq!(gateway.tasks.len(), tasks_before, "a shutdown waits for no release");
     }
 
     #[test]

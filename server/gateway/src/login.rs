@@ -22,6 +22,7 @@ pub(crate) use self::accept::{accept_quic, accept_tcp};
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use switchboard_sdk::internal::ClientInternals as _;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::{

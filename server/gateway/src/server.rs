@@ -17,7 +17,9 @@ use switchboard_process::{
     tasks::BackgroundTasks,
     tls::report_expiry,
 };
-use switchboard_sdk::{Client, ClientOptions, Lease, Load, Registration};
+use switchboard_sdk::{
+    Client, ClientOptions, Lease, Load, Registration, internal::ClientInternals as _,
+};
 use switchboard_transport::InProcessNetwork;
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;

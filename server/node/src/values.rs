@@ -36,8 +36,10 @@ use parking_lot::Mutex;
 use switchboard_api::alarm;
 use switchboard_api::v1;
 use switchboard_engine::{
-    AsyncValueWatch, Value, ValueError, ValueEvent, ValueInfo,
-    internal::{Command, KeyRouting, ValueKey, ValueReply},
+    AsyncValueWatch, Value, ValueError, ValueInfo,
+    internal::{
+        Command, KeyRouting, ValueKey, ValueReply, unknown_outcome, value_event, value_watch,
+    },
 };
 use switchboard_raft::{Group, executor::StepTickets, shard_of};
 use switchboard_service::budget::{ClientAccount, ClientBudget};
@@ -309,7 +311,7 @@ impl NodeValues {
             Command::WriteBatch(batch) => self.write_batch(batch).await?,
             _ => return Err(ValueCallError::Invalid.into()),
         };
-        ValueError::check_outcome(reply.outcome, reply.version, self.memory_bytes_max())?;
+        reply.check_outcome(self.memory_bytes_max())?;
         Ok(reply)
     }
 
@@ -360,17 +362,17 @@ impl NodeValues {
             }
         };
         let to_event = |ChangedValue { change, value, .. }| {
-            ValueEvent::new(change, value.key.into(), value.view.version)
+            value_event(change, value.key.into(), value.view.version)
         };
         // An error is always the last item.
-        Ok(AsyncValueWatch::new(changes.filter_map(move |change| ready(change.ok().map(to_event)))))
+        Ok(value_watch(changes.filter_map(move |change| ready(change.ok().map(to_event)))))
     }
 }
 
 impl From<ValueCallError> for ValueError {
     fn from(error: ValueCallError) -> Self {
         if error.may_have_taken_effect() {
-            Self::unknown_outcome(error.to_string())
+            unknown_outcome(error.to_string())
         } else {
             Self::Cluster(Box::new(error))
         }

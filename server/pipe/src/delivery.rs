@@ -9,7 +9,7 @@ use switchboard_engine::{
     MessageKind,
     directory::{Connection, Message},
     internal::{
-        directory_backend::PageLimits,
+        directory_backend::{PageLimits, WindowedConnection as _},
         limits::{DIRECTORY_PAGE_BYTES, DIRECTORY_PAGE_MESSAGES},
     },
 };

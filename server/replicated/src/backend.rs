@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use switchboard_engine::{
     AsyncValueWatch, Value, ValueError,
-    internal::{BackendFuture, Command, ValueBackend, ValueKey, ValueReply},
+    internal::{BackendFuture, Command, ValueBackend, ValueKey, ValueReply, unknown_outcome},
 };
 use switchboard_node::{CallTimer, RequestTarget, StoreNode};
 
@@ -99,7 +99,7 @@ impl ValueBackend for NodeBackend {
     }
 
     fn write(&self, command: Command) -> BackendFuture<'_, ValueReply> {
-        let cut_off = |cause: ClusterError| ValueError::unknown_outcome(cause.to_string());
+        let cut_off = |cause: ClusterError| unknown_outcome(cause.to_string());
         self.call(cut_off, move |node| async move {
             let writes = command.value_writes();
             let _timer =

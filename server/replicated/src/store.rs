@@ -3,7 +3,10 @@
 use std::{fmt, net::SocketAddr, ops::Deref, path::Path, sync::Arc, time::Duration};
 
 use switchboard_admin::backup_file::create_backup;
-use switchboard_engine::{AsyncValues, Directory};
+use switchboard_engine::{
+    AsyncValues, Directory,
+    internal::{cluster_values, directory_backend::keep_store_alive, with_stale_backend},
+};
 
 use crate::{
     BackupFileError, ClusterError, ClusterOptions, backend::NodeBackend, supervisor::RunningNode,
@@ -33,14 +36,14 @@ impl ReplicatedStore {
     pub async fn start(options: ClusterOptions) -> Result<Self, ClusterError> {
         let running = Arc::new(RunningNode::start(options).await?);
         let backend = NodeBackend { running: running.clone(), age_max: None };
-        Ok(Self { running, values: AsyncValues::new(Arc::new(backend)) })
+        Ok(Self { running, values: cluster_values(Arc::new(backend)) })
     }
 
     /// The session directory and the offline queue. Like a clone, it shares the node. The program has
     /// every role, so it can revoke and erase too.
     #[must_use]
     pub fn directory(&self) -> Directory {
-        self.running.client.get().directory().keep_alive(self.running.clone())
+        keep_store_alive(self.running.client.get().directory(), self.running.clone())
     }
 
     /// The same values, but `get` answers from this node's replica while that is at most `age_max`
@@ -49,7 +52,7 @@ impl ReplicatedStore {
     #[must_use]
     pub fn allow_stale(&self, age_max: Duration) -> AsyncValues {
         let backend = NodeBackend { running: self.running.clone(), age_max: Some(age_max) };
-        self.values.with_stale_backend(Arc::new(backend))
+        with_stale_backend(&self.values, Arc::new(backend))
     }
 
     /// Backs up the whole cluster to a new file, for `switchboard backup restore`. The backup has every

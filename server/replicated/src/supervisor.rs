@@ -9,7 +9,10 @@ use std::{
 use switchboard_admin::{Admin, StoreFailure, StoreServer, StoreStartError, start_node};
 use switchboard_engine::internal::fs::FileLock;
 use switchboard_node::StoreNode;
-use switchboard_sdk::{Client, ClientOptions};
+use switchboard_sdk::{
+    Client, ClientOptions,
+    internal::{ClientInternals as _, with_own_node},
+};
 use switchboard_service::{Readiness, bind};
 use switchboard_transport::InProcessNetwork;
 use tokio::{
@@ -189,10 +192,10 @@ impl NodeClientSlot {
     /// Frequent calls reach the node through `local`, and all others through a pipe.
     pub(crate) fn new(server: &StoreServer, local: InProcessNetwork) -> Self {
         let node = server.node();
-        let options = ClientOptions::default()
-            .with_in_process_network(local)
-            .with_alarm_of(&node.replicas.raft().options().tasks)
-            .with_own_node(server.pipe_connector().clone(), node.shutdown.token());
+        let options = ClientOptions::default().with_in_process_network(local);
+        let pipe = server.pipe_connector().clone();
+        let tasks = &node.replicas.raft().options().tasks;
+        let options = with_own_node(options, pipe, node.shutdown.token(), tasks);
         let address = node.replicas.raft().options().address.clone();
         Self { address, options, runtime: Handle::current(), client: OnceLock::new() }
     }

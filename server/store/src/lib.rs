@@ -35,8 +35,7 @@ pub use switchboard_node::{MembershipFileError, PERMISSIONS as NODE_PERMISSIONS,
 /// For verifying and restoring backups without a running store.
 pub use switchboard_raft::{
     BackupContents, ClusterLayout, RestoreError, RestoreOptions, RestoredCluster, ValueCounts,
-    VerifiedGroup, VerifyError, restore, restore_onto_node, restore_store_dir, restore_with_values,
-    verify, verify_with_values,
+    VerifiedGroup, VerifyError, restore, restore_store_dir,
 };
 #[doc(hidden)]
 pub use switchboard_redis::key_events;

@@ -12,6 +12,7 @@ use tokio::time::{Instant, timeout};
 use super::{NodeBatch, split_by_node};
 use crate::{
     core::ClientCore,
+    error::item_status_after,
     nodes::{NodeClient, ShardRoutes},
     queue::{CallSize, LocateParameters},
 };
@@ -137,10 +138,10 @@ async fn locate_at_node(
     });
     let ticket = match pushed {
         Ok(ticket) => ticket,
-        Err(error) => return ReplyPart::failed(error.item_status(), positions),
+        Err(error) => return ReplyPart::failed(item_status_after(&error), positions),
     };
     match ticket.wait().await {
         Ok(reply) => ReplyPart { reply: reply.clone(), start: ticket.positions.start, positions },
-        Err(error) => ReplyPart::failed(error.item_status(), positions),
+        Err(error) => ReplyPart::failed(item_status_after(&error), positions),
     }
 }

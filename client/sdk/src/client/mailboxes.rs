@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use super::Client;
 use crate::{
     batch::{NodeBatch, ResultMerge, enqueue_with_retries, split_by_node, user_of},
-    error::Error,
+    error::{Error, item_status_after},
     lane::Lane,
     nodes::NodeClient,
     queue::{BatchTicket, EnqueueCall, ItemResults},
@@ -179,13 +179,29 @@ impl Client {
         &self,
         items: Vec<stat_request::Item>,
     ) -> Result<Vec<stat_response::Result>, Error> {
+        self.call_stat(items, false).await
+    }
+
+    /// Like [`Client::stat`], but the results include every write that was answered before.
+    pub async fn stat_at_leaders(
+        &self,
+        items: Vec<stat_request::Item>,
+    ) -> Result<Vec<stat_response::Result>, Error> {
+        self.call_stat(items, true).await
+    }
+
+    async fn call_stat(
+        &self,
+        items: Vec<stat_request::Item>,
+        asks_leader: bool,
+    ) -> Result<Vec<stat_response::Result>, Error> {
         self.core
             .call_by_node(
                 MailboxService::Stat,
                 WhenSlow,
                 items,
                 |item| user_of(item.device.as_ref()),
-                |items| v1::StatRequest { items, asks_leader: false },
+                |items| v1::StatRequest { items, asks_leader },
             )
             .await
     }
@@ -222,7 +238,7 @@ fn enqueue_on_stream(
     };
     let done = move |ticket: BatchTicket<ItemResults<_>>| match ticket.take_results() {
         Ok(results) => done(results),
-        Err(error) => done(vec![EnqueueCall::failed_item(error.item_status()); count]),
+        Err(error) => done(vec![EnqueueCall::failed_item(item_status_after(&error)); count]),
     };
     if let Err((error, done)) = node.enqueue_queue().push_then((), size, write, done) {
         done(BatchTicket::refused(error));

@@ -106,12 +106,7 @@ impl Client {
 
     /// Marks a node to be drained of its replicas, or removes this mark if `undo` is set. Returns
     /// the new placement version.
-    pub async fn drain_node(&self, node_id: u64, undo: bool) -> Result<u64, Error> {
-        self.drain_node_with(v1::DrainNodeRequest { node_id, undo, ..Default::default() }).await
-    }
-
-    /// Like [`Self::drain_node`], with all options.
-    pub async fn drain_node_with(&self, request: v1::DrainNodeRequest) -> Result<u64, Error> {
+    pub async fn drain_node(&self, request: v1::DrainNodeRequest) -> Result<u64, Error> {
         let request = v1::DrainNodeRequest { request_id: or_new(request.request_id), ..request };
         Ok(self
             .core
@@ -120,7 +115,7 @@ impl Client {
             .placement_version)
     }
 
-    /// Like [`Self::drain_node_with`], for all of several nodes or for none. No replica moves from one
+    /// Like [`Self::drain_node`], for all of several nodes or for none. No replica moves from one
     /// of them to another.
     pub async fn drain_nodes(&self, request: v1::DrainNodesRequest) -> Result<u64, Error> {
         let request = v1::DrainNodesRequest { request_id: or_new(request.request_id), ..request };
@@ -130,12 +125,7 @@ impl Client {
     }
 
     /// Plans the moves that would balance the cluster. The plan is valid for one placement version.
-    pub async fn plan_rebalance(&self) -> Result<v1::PlanRebalanceResponse, Error> {
-        self.plan_rebalance_with(v1::PlanRebalanceRequest::default()).await
-    }
-
-    /// Like [`Self::plan_rebalance`], with all options.
-    pub async fn plan_rebalance_with(
+    pub async fn plan_rebalance(
         &self,
         request: v1::PlanRebalanceRequest,
     ) -> Result<v1::PlanRebalanceResponse, Error> {
@@ -182,15 +172,9 @@ impl Client {
     }
 
     /// See `CellService.Change`.
+    ///
+    /// Set `request_id` only if you repeat the call yourself.
     pub async fn change_cells(
-        &self,
-        change: v1::change_cells_request::Change,
-    ) -> Result<v1::ChangeCellsResponse, Error> {
-        self.change_cells_with(v1::ChangeCellsRequest { change: Some(change), request_id: 0 }).await
-    }
-
-    /// Like [`Self::change_cells`], for a caller who repeats the call with its own `request_id`.
-    pub async fn change_cells_with(
         &self,
         request: v1::ChangeCellsRequest,
     ) -> Result<v1::ChangeCellsResponse, Error> {

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use switchboard_api::v1::{
-    self, DeviceRef, change_access_request, change_access_response, charge_request,
-    charge_response, check_access_request, check_access_response, erase_response,
+    self, DeviceRef, change_access_response, charge_request, charge_response, check_access_request,
+    check_access_response, erase_response,
     methods::{AccessService, KeyService, ReportService, UserService},
     revoke_response,
 };
@@ -122,24 +122,18 @@ impl Client {
 /// Access lists, budgets and reports; see `AccessService` and `ReportService`.
 impl Client {
     /// Changes the access lists and settings of users. See `AccessService.Change`.
+    ///
+    /// Set `request_id` only if you repeat the call yourself.
     pub async fn change_access(
         &self,
-        items: Vec<change_access_request::Item>,
+        request: v1::ChangeAccessRequest,
     ) -> Result<Vec<change_access_response::Result>, Error> {
-        self.change_access_with_id(items, new_request_id()).await
-    }
-
-    /// Like [`Self::change_access`], for a caller who repeats the call with its own `request_id`.
-    pub async fn change_access_with_id(
-        &self,
-        items: Vec<change_access_request::Item>,
-        request_id: Bytes,
-    ) -> Result<Vec<change_access_response::Result>, Error> {
+        let request_id = or_new(request.request_id);
         self.core
             .call_by_node(
                 AccessService::Change,
                 AfterFailure,
-                items,
+                request.items,
                 |item| &item.user,
                 |items| v1::ChangeAccessRequest { items, request_id: request_id.clone() },
             )
@@ -190,20 +184,13 @@ impl Client {
     }
 
     /// Checks and stores a report. See `ReportService.Submit`.
+    ///
+    /// Set `request_id` only if you repeat the call yourself.
     pub async fn submit_report(
         &self,
-        report: v1::Report,
+        request: v1::SubmitReportRequest,
     ) -> Result<v1::SubmitReportResponse, Error> {
-        self.submit_report_with_id(report, new_request_id()).await
-    }
-
-    /// Like [`Self::submit_report`], for a caller who repeats the call with its own `request_id`.
-    pub async fn submit_report_with_id(
-        &self,
-        report: v1::Report,
-        request_id: Bytes,
-    ) -> Result<v1::SubmitReportResponse, Error> {
-        let request = v1::SubmitReportRequest { report: Some(report), request_id };
+        let request = v1::SubmitReportRequest { request_id: or_new(request.request_id), ..request };
         self.core
             .call_shard_leader(ReportService::Submit, WhenSlow, request, |request| {
                 request.report.as_ref().map_or(&[], |it| &it.reporter)

@@ -41,7 +41,6 @@ pub(super) enum AddressVerdict {
 /// What the addresses that a client was given lead to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-#[doc(hidden)]
 pub struct AddressReport {
     /// The addresses at which a member of the client's cluster answers, in the given order.
     pub members: Vec<String>,

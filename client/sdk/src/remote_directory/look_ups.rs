@@ -7,7 +7,10 @@ use switchboard_api::{
     locate::{LocateReply, LocatedSession, LocatedUser},
     v1::{ItemStatus, Read},
 };
-use switchboard_engine::{DeviceId, DirectoryError, Session, directory::DeviceSession};
+use switchboard_engine::{
+    DeviceId, DirectoryError, Session, directory::DeviceSession,
+    internal::directory_backend::device_session,
+};
 use switchboard_wire::decode_session;
 use tokio::time::Instant;
 
@@ -30,7 +33,7 @@ impl From<NamedSession> for DeviceSession {
     fn from(NamedSession { session, gateway }: NamedSession) -> Self {
         let name = gateway.filter(|name| !name.is_empty());
         let name = name.unwrap_or_else(|| session.gateway_id.to_string().into());
-        Self::new(session, name)
+        device_session(session, name)
     }
 }
 

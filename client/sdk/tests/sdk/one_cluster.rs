@@ -3,7 +3,9 @@
 use std::{sync::atomic::Ordering, time::Duration};
 
 use switchboard_api::{reasons, v1::register_request::Kind};
-use switchboard_sdk::{Client, ClientOptions, Error, Lease, Load, Registration};
+use switchboard_sdk::{
+    Client, ClientOptions, Error, Lease, Load, Registration, internal::ClientInternals as _,
+};
 use tokio::time::{Instant, sleep};
 
 use crate::{

@@ -18,7 +18,6 @@ use crate::{
 
 /// A store node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub struct NodeInfo {
     /// Chosen by the operator.
     pub node_id: u64,

@@ -97,12 +97,16 @@ pub struct DeviceSession {
     pub connected_at: SystemTime,
 }
 
-impl DeviceSession {
-    #[doc(hidden)]
-    #[must_use]
-    pub fn new(session: Session, gateway: Arc<str>) -> Self {
-        let Session { device, incarnation, epoch, connected_at_ms, .. } = session;
-        Self { device, gateway, incarnation, epoch, connected_at: to_system_time(connected_at_ms) }
+/// Builds the session that a backend reports.
+#[must_use]
+pub fn device_session(session: Session, gateway: Arc<str>) -> DeviceSession {
+    let Session { device, incarnation, epoch, connected_at_ms, .. } = session;
+    DeviceSession {
+        device,
+        gateway,
+        incarnation,
+        epoch,
+        connected_at: to_system_time(connected_at_ms),
     }
 }
 
@@ -121,19 +125,16 @@ pub struct DeviceStatus {
     pub waiting_messages: u64,
 }
 
-impl DeviceStatus {
-    /// A `last_seen_ms` of 0 stands for an unknown time.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn new(
-        device: DeviceId,
-        is_connected: bool,
-        last_seen_ms: u64,
-        waiting_messages: u64,
-    ) -> Self {
-        let last_seen = (last_seen_ms > 0).then(|| to_system_time(last_seen_ms));
-        Self { device, is_connected, last_seen, waiting_messages }
-    }
+/// Builds the status that a backend reports. A `last_seen_ms` of 0 stands for an unknown time.
+#[must_use]
+pub fn device_status(
+    device: DeviceId,
+    is_connected: bool,
+    last_seen_ms: u64,
+    waiting_messages: u64,
+) -> DeviceStatus {
+    let last_seen = (last_seen_ms > 0).then(|| to_system_time(last_seen_ms));
+    DeviceStatus { device, is_connected, last_seen, waiting_messages }
 }
 
 /// A message from [`Connection::next`](super::Connection::next) or

@@ -72,7 +72,7 @@ fn threads_and_futures_that_update_one_key_take_turns() {
     let update_twice = async |_| {
         store.update("k", None, change.clone()).await.unwrap();
         let change = change.clone();
-        store.with_values(|values| values.update("k", None, change)).await.unwrap();
+        store.run(|store| store.values().update("k", None, change)).await.unwrap();
     };
     block_on(futures::future::join_all((0..50).map(update_twice)));
     assert_eq!(block_on(store.get("k")).unwrap().unwrap().len(), 100);

@@ -12,7 +12,7 @@ use futures::{FutureExt as _, executor::block_on};
 use switchboard_engine::{
     AsyncStore, Batch, DeviceId, Durability, ExportError, FetchError, LogOpenError, Options, Store,
     StoreError, StoreOpenError, ValueError,
-    internal::{StoreCommands as _, log::WriterMode},
+    internal::{StoreCommands as _, list_infos, log::WriterMode},
 };
 
 use super::{
@@ -108,7 +108,7 @@ fn a_read_from_a_file_that_the_writer_has_taken_away_says_to_open_again() {
     let backup = snapshot.back_up(Vec::new());
     assert!(matches!(backup, Err(ExportError::Message(FetchError::SnapshotOutdated { .. }))));
     assert!(snapshot.get("small").unwrap().is_some());
-    assert_eq!(snapshot.values().iter().into_infos().unwrap().len(), 5);
+    assert_eq!(list_infos(snapshot.values().iter()).unwrap().len(), 5);
     snapshot.usage().unwrap();
     snapshot.close().unwrap();
     assert_eq!(*open_snapshot(&dir).get("overwritten").unwrap().unwrap(), [3; 9_000]);

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use rand::RngExt as _;
 use switchboard_api::limits::{ITEMS_PER_BATCH_MAX, MAILBOX_MESSAGES_MAX};
-use switchboard_api::v1::{ItemStatus, NodeInfo, enqueue_request, stat_request};
+use switchboard_api::v1::{DrainNodeRequest, ItemStatus, NodeInfo, enqueue_request, stat_request};
 use switchboard_sdk::Client;
 
 use super::{ServerFaultInjector, sleep_within};
@@ -34,8 +34,8 @@ impl ServerFaultInjector<'_> {
         self.operator.repeat("add a node", async |client| {
             Ok(client.add_node(node.clone(), "", false).await?)
         })?;
-        self.operator
-            .repeat("drain a node", async |it| Ok(it.drain_node(old_id, false).await?))?;
+        let drain = DrainNodeRequest { node_id: old_id, ..Default::default() };
+        self.operator.repeat("drain a node", async |it| Ok(it.drain_node(drain).await?))?;
         let mut description = format!("{new} replaces {old}");
         if is_dead {
             description += ", which is dead";

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use switchboard_api::v1::{
-    ApplyPlanRequest, BeginSplitRequest, DrainNodesRequest, NodeInfo, ReplicaMove,
+    ApplyPlanRequest, BeginSplitRequest, DrainNodeRequest, DrainNodesRequest, NodeInfo, ReplicaMove,
 };
 use tokio::time::sleep;
 
@@ -76,7 +76,8 @@ pub(super) async fn drain_node(target: FaultTarget) {
     .await;
     sleep(target.duration / 2).await;
     run_command("end of a drain", async {
-        operator.drain_node(node_id.into(), true).await?;
+        let undo = DrainNodeRequest { node_id: node_id.into(), undo: true, ..Default::default() };
+        operator.drain_node(undo).await?;
         Ok(())
     })
     .await;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use switchboard_engine::internal::fs::sim::SimFiles;
+use switchboard_engine::internal::{fs::sim::SimFiles, owner::read_directory_kind};
 use switchboard_engine::{
     DirectoryKind, Expiry, Fields, LogId, Options, Store, ValueKind,
     internal::{
@@ -105,7 +105,7 @@ async fn a_power_cut_at_any_write_of_an_import_loses_nothing() {
         disk.power_cut();
         match disk.content(Path::new("/data/store-import")).as_deref() {
             None => {
-                let kind = DirectoryKind::read(&disk, Path::new("/data")).unwrap();
+                let kind = read_directory_kind(&disk, Path::new("/data")).unwrap();
                 assert_eq!(kind, DirectoryKind::Unused, "operation {operation}");
             }
             Some([]) => {

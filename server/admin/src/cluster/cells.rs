@@ -109,7 +109,7 @@ impl CellCommands {
         };
         self.replicas.check_initialized()?;
         self.read_points.catch_up_with_leader(self.replicas.meta()).await?;
-        let changed = self.replicas.raft().change_cells_with_id(change, request.request_id).await;
+        let changed = self.replicas.raft().change_cells(change, request.request_id).await;
         Ok(v1::ChangeCellsResponse { lost_shards: changed.map_err(errors::from_cell_error)? })
     }
 

@@ -8,7 +8,7 @@ use switchboard_process::{
     tasks::{BackgroundTasks, spawn_tracked},
     telemetry::LogThrottle,
 };
-use switchboard_sdk::Client;
+use switchboard_sdk::{Client, internal::ClientInternals as _};
 use tokio::sync::{
     Semaphore,
     mpsc::{self, error::TrySendError},
@@ -110,6 +110,8 @@ impl AnswerHandler {
             let is_scheduled = self.schedule.retry(due, attempts, retry_after);
             let counter = if is_scheduled { &self.metrics.retries } else { &self.metrics.dropped };
             counter.increment(1);
+        } else {
+            self.schedule.complete(&due.device);
         }
     }
 

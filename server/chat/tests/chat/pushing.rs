@@ -6,8 +6,8 @@ use aws_lc_rs::agreement::{ECDH_P256, PrivateKey};
 use axum::http::StatusCode;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use switchboard_api::v1::{
-    AccessEntry, ItemStatus, Read, RouteRequest, change_access_request, claim_request,
-    register_request::Kind, release_request, stat_request,
+    AccessEntry, ChangeAccessRequest, ItemStatus, Read, RouteRequest, change_access_request,
+    claim_request, register_request::Kind, release_request, stat_request,
 };
 use switchboard_chat::{ApnsConfig, ChatConfig, EventsConfig, PushConfig};
 use switchboard_device::{DeviceOptions, Offline, Outgoing};
@@ -285,7 +285,8 @@ async fn a_muted_sender_wakes_no_device_that_is_away_or_loses_its_connection() {
         is_from_device: true,
         ..<_>::default()
     };
-    assert_eq!(cluster.client.change_access(vec![mute]).await.unwrap()[0].status(), ItemStatus::Ok);
+    let request = ChangeAccessRequest { items: vec![mute], ..Default::default() };
+    assert_eq!(cluster.client.change_access(request).await.unwrap()[0].status(), ItemStatus::Ok);
     let mut route = RouteClient::open(cluster.chat_address()).await.unwrap();
     send_messages(&mut route, "bob", 1..2).await;
     send_messages(&mut route, "carol", 2..3).await;

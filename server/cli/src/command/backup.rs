@@ -22,7 +22,7 @@ use switchboard_output::{
     object, progress_style, row, table, wait_with_progress,
 };
 use switchboard_store::{
-    ValueCounts, VerifiedGroup,
+    BackupContents, ValueCounts, VerifiedGroup,
     backup_file::{SalvageError, back_up_store, format_group, salvage_backup},
 };
 
@@ -130,9 +130,9 @@ impl BackupVerifyArgs {
         let bar = new_progress_bar(Some(0)).with_message("verifying");
         let mut input =
             open_backup(&self.file, &bar).context(format_args!("cannot open {file}"))?;
-        let verified = switchboard_store::verify_with_values(&mut input, |_| {});
+        let verified = BackupContents::read(&mut input, |_| {});
         bar.finish_and_clear();
-        let (manifest, parts, values) = verified.map_err(|error| {
+        let BackupContents { manifest, groups: parts, values, .. } = verified.map_err(|error| {
             let error = format_with_causes(&error);
             CommandError::new(format!("{file} is not a valid backup: {error}")).with_help(
                 "if a later release has made this backup, verify it with that release. Otherwise \

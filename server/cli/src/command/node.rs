@@ -8,7 +8,9 @@ use clap::{Args, Subcommand};
 use comfy_table::Table;
 use serde::Serialize;
 use serde_json::{Value, json};
-use switchboard_api::v1::{CatchUpStatus, NodeInfo, PlanRebalanceResponse, catch_up_status::Phase};
+use switchboard_api::v1::{
+    CatchUpStatus, NodeInfo, PlanRebalanceRequest, PlanRebalanceResponse, catch_up_status::Phase,
+};
 use switchboard_output::{
     CommandError, OutputFormat,
     format::{format_bytes, format_minute, format_option},
@@ -19,9 +21,7 @@ use tokio::time::timeout;
 
 use super::store_addresses::{append_obstacles, parse_store_address};
 use super::{cluster_poll::ClusterState, store_client::StoreArgs};
-use crate::command::moves::{
-    MoveProgress, PlacementGoal, count_replicas, fetch_plan, print_obstacles,
-};
+use crate::command::moves::{MoveProgress, PlacementGoal, count_replicas, print_obstacles};
 
 /// How long `node add` waits for the plan on which its advice rests.
 const ADVICE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -200,7 +200,8 @@ impl NodeAddArgs {
             print_obstacles(&client).await;
         }
         let remarks = if !self.lost_disk || replicas == 0 {
-            let plan = timeout(ADVICE_TIMEOUT, fetch_plan(&client, false)).await;
+            let request = PlanRebalanceRequest::default();
+            let plan = timeout(ADVICE_TIMEOUT, client.plan_rebalance(request)).await;
             advise_on_node(self.id, replicas, plan.ok().and_then(Result::ok))
         } else if self.wait {
             Vec::new()

@@ -10,7 +10,7 @@ use switchboard_api::v1::{ItemStatus, ListMovesRequest, ShardMapRequest, StatusR
 use switchboard_output::format::format_with_causes;
 use switchboard_output::{CommandError, wait_and_explain};
 use switchboard_process::shared_settings::STORE_ADDRESS;
-use switchboard_sdk::{Client, ClientOptions, Credentials, Error};
+use switchboard_sdk::{Client, ClientOptions, Credentials, Error, internal::ClientInternals as _};
 use switchboard_transport::{Endpoint, KeepAlive};
 use tonic::{Code, Status, transport::Channel};
 

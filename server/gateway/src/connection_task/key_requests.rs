@@ -11,7 +11,7 @@ use switchboard_api::{
         key_request::Request, key_response::Response, server_frame::Frame,
     },
     limits::ACCESS_USERS_MAX,
-    v1::{DeviceRef, ItemStatus},
+    v1::{ChangeAccessRequest, DeviceRef, ItemStatus, SubmitReportRequest},
     validate,
 };
 use switchboard_process::tasks::spawn;
@@ -27,7 +27,6 @@ use crate::{
     files::FileRequestError,
     gateway::Gateway,
     limits::{BUDGET_PAUSE_MAX, CUT_OFF_RETRY_AFTER},
-    sessions::store_requests::needs_upgrade,
     user_limits::Demand,
 };
 
@@ -190,7 +189,8 @@ async fn ask_store(
             item.user = device.user;
             item.is_from_device = true;
             validate::access_change(&item)?;
-            match client.change_access_with_id(vec![item], request_id).await?.pop() {
+            let change = ChangeAccessRequest { items: vec![item], request_id };
+            match client.change_access(change).await?.pop() {
                 Some(result) if result.status() == ItemStatus::Ok => Response::ChangeAccess(result),
                 result => build_refusal(gateway, result.map(|it| it.status())),
             }
@@ -204,7 +204,8 @@ async fn ask_store(
         }
         Request::Report(mut report) => {
             report.reporter = device.user;
-            match client.submit_report_with_id(report, request_id).await? {
+            let submission = SubmitReportRequest { report: Some(report), request_id };
+            match client.submit_report(submission).await? {
                 response if response.status() == ItemStatus::Ok => Response::Report(response),
                 response => build_refusal(gateway, Some(response.status())),
             }
@@ -267,7 +268,6 @@ fn store_retry_after(gateway: &Gateway) -> Duration {
 
 fn response_from_store_error(gateway: &Gateway, failure: &StoreError) -> Response {
     let (code, retry_after) = match failure {
-        _ if needs_upgrade(failure) => (Code::Unavailable, Duration::from_secs(60)),
         StoreError::Rejected { .. } => (Code::Invalid, Duration::ZERO),
         _ => (Code::Unavailable, store_retry_after(gateway)),
     };

@@ -9,7 +9,7 @@ use switchboard_api::v1::{
     DeliverRequest, GatewayInfo, SessionInfo, deliver_request::Replaced, register_request::Kind,
 };
 use switchboard_process::tasks::BackgroundTasks;
-use switchboard_sdk::Client;
+use switchboard_sdk::{Client, internal::ClientInternals as _};
 use tokio::sync::mpsc;
 use tracing::debug;
 

@@ -24,7 +24,7 @@ use switchboard_api::{
         check_access_request, deliver_request, register_request::Kind,
     },
 };
-use switchboard_sdk::{Client, Lease, PerLane};
+use switchboard_sdk::{Client, Lease, PerLane, internal::ClientInternals as _};
 use tokio::{
     sync::{mpsc, watch},
     time::timeout,
@@ -32,10 +32,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use super::{
-    peer_gateway::{PeerGateway, gateway_of},
-    store_requests::needs_upgrade,
-};
+use super::peer_gateway::{PeerGateway, gateway_of};
 use crate::{connection::ConnectionTable, limits::SIGNALS_BATCH_MAX, metrics::GatewayMetrics};
 
 /// Maximum number of signals that wait for the look-up of their recipients, over all connections.
@@ -160,8 +157,6 @@ impl SignalRouter {
         }
         match timeout(SIGNAL_LOCATE_TIMEOUT, self.client.check_access(items)).await {
             Ok(Ok(results)) => results.iter().map(|result| result.status()).collect(),
-            // A store that needs an upgrade has no access lists, so every signal is allowed.
-            Ok(Err(error)) if needs_upgrade(&error) => vec![ItemStatus::Ok; count],
             _ => vec![ItemStatus::Unavailable; count],
         }
     }

@@ -11,7 +11,7 @@ use switchboard_api::v1::{
 use switchboard_process::event_loops;
 use switchboard_sdk::{
     Client, Error, Lane, PerLane,
-    internal::{PendingClaim, SessionCalls, SessionClaim},
+    internal::{ClientInternals as _, PendingClaim, SessionCalls, SessionClaim, item_status_after},
 };
 use tokio::{
     runtime::Handle,
@@ -111,7 +111,7 @@ impl StoreRequests {
         let give_up_at = Instant::now() + CLAIM_WAIT_MAX;
         loop {
             let attempt = pending.attempt(claim.clone()).await;
-            let result = attempt.unwrap_or_else(|error| failed_claim(error.item_status()));
+            let result = attempt.unwrap_or_else(|error| failed_claim(item_status_after(&error)));
             // With several shards, the store holds no batch that many connections share.
             let may_succeed = result.status() == ItemStatus::Unavailable && !result.is_overtaken;
             if !may_succeed || Instant::now() >= give_up_at {

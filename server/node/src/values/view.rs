@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use switchboard_engine::{
-    Fields, Value, ValueChange, ValueInfo, ValueKind, ValueLimitError, internal::ValueKey,
+    Fields, Value, ValueChange, ValueInfo, ValueKind, ValueLimitError,
+    internal::{ValueKey, remote_value},
 };
 
 /// Which data of a value a read returns.
@@ -76,7 +77,7 @@ impl ValueView {
 
     /// The view must have all data.
     pub fn into_value(self, key: &ValueKey) -> Result<Value, ValueLimitError> {
-        Value::from_remote(key, self.kind, self.version, self.expires_at_ms, self.data)
+        remote_value(key, self.kind, self.version, self.expires_at_ms, self.data)
     }
 }
 

@@ -6,7 +6,7 @@ use futures::future::join_all;
 use switchboard_api::v1;
 use switchboard_engine::{
     Clock as _, DeviceId, Durability, ManualClock, MessageKind, Options, Store, SystemClock,
-    internal::{Enqueue, limits::VALUE_BYTES_MAX, log::WriterMode},
+    internal::{Enqueue, StoreCommands as _, limits::VALUE_BYTES_MAX, log::WriterMode},
 };
 use switchboard_replicated::{ClusterError, ClusterOptions, ReplicatedStore};
 

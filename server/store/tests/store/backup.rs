@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use switchboard_api::v1::{self, ItemStatus, backup_response::Content, register_request::Kind};
 use switchboard_engine::internal::backup::{BackupWriter, Manifest, Part};
 use switchboard_engine::{LogId, internal::Position};
-use switchboard_store::{RestoreError, RestoreOptions, restore, verify};
+use switchboard_store::{BackupContents, RestoreError, RestoreOptions, restore};
 
 use crate::harness::{TestStore, assert_status, config, device, message, start};
 
@@ -60,7 +60,7 @@ pub(crate) fn restore_into(
     let options = RestoreOptions { data_dir: data.to_owned(), node_id: 1, generation: None };
     let bytes: Arc<[u8]> = bytes.into();
     let open = || Ok(Box::new(std::io::Cursor::new(bytes.clone())) as Box<dyn Read>);
-    restore(open, &options, |_| {})
+    restore(open, &options, |_| {}).map(|(restored, _)| restored)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -104,7 +104,7 @@ async fn a_backup_under_load_restores_every_message() {
     let later = store.register("gateway-1", Kind::Gateway).await;
     store.server.shutdown().await;
 
-    let (_, parts) = verify(&mut &bytes[..], |_| {}).expect("sound");
+    let parts = BackupContents::read(&mut &bytes[..], |_| {}).expect("sound").groups;
     assert_eq!(parts.len(), 5);
     let data = dir.path().join("new");
     let generation = restore_into(&bytes, &data).expect("restored").generation;
@@ -178,7 +178,8 @@ async fn a_named_generation_is_used_if_it_is_above_that_of_the_backup() {
         let refused = restore_with(Some(generation)).unwrap_err().to_string();
         assert!(refused.contains("invalid generation") && !data_dir.exists(), "{refused}");
     }
-    assert_eq!(restore_with(Some(2)).expect("restored").generation, 2);
+    let (restored, _) = restore_with(Some(2)).expect("restored");
+    assert_eq!(restored.generation, 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]

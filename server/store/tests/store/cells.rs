@@ -246,7 +246,8 @@ async fn a_move_names_a_full_disk_and_allows_backups_and_an_abort() {
     send(&mut b, &user_in(0), 0).await;
     for (store, groups) in [(&mut a, 5), (&mut b, 1)] {
         let backup = back_up(store).await;
-        assert_eq!(switchboard_store::verify(&mut &backup[..], drop).unwrap().1.len(), groups);
+        let contents = switchboard_store::BackupContents::read(&mut &backup[..], drop).unwrap();
+        assert_eq!(contents.groups.len(), groups);
     }
     change(&b, Change::AbortMove(0)).await.unwrap();
     wait_for_owner(&b, 0, "a").await;
@@ -266,10 +267,8 @@ async fn mistakes_of_operators_are_named_and_lose_nothing() {
         v1::change_access_request::Item { user: "bob".into(), entries, ..Default::default() };
     let client = connect(&used);
     wait_until("a block", async || {
-        client
-            .change_access(vec![block.clone()])
-            .await
-            .is_ok_and(|it| single(it).status() == ItemStatus::Ok)
+        let request = v1::ChangeAccessRequest { items: vec![block.clone()], ..Default::default() };
+        client.change_access(request).await.is_ok_and(|it| single(it).status() == ItemStatus::Ok)
     })
     .await;
     assert_refused(&a, add("b", &used), "not a cell").await;

@@ -134,7 +134,7 @@ async fn a_late_change_has_no_effect_at_the_cell_that_decides_it() {
     for (request_id, url) in [(1, "tls://old"), (2, "tls://new"), (1, "tls://old")] {
         let set = CellChange::Set { name: "b".to_owned(), device_urls: vec![url.to_owned()] };
         let answer = wait_for("an answer of cell b", async || {
-            let answer = node.change_cells_with_id(set.clone(), request_id).await;
+            let answer = node.change_cells(set.clone(), request_id).await;
             (!matches!(answer, Err(CellError::Unavailable(_)))).then_some(answer)
         });
         answer.await.unwrap();

@@ -48,8 +48,10 @@ async fn users_keep_their_messages_values_blocks_and_ids_through_a_split() {
             ..Default::default()
         };
         wait_until("a block", async || {
+            let request =
+                v1::ChangeAccessRequest { items: vec![block.clone()], ..Default::default() };
             client
-                .change_access(vec![block.clone()])
+                .change_access(request)
                 .await
                 .is_ok_and(|it| single(it).status() == ItemStatus::Ok)
         })

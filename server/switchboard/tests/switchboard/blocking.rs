@@ -1,6 +1,8 @@
 //! Blocks, the policy and reports, on the command line and in messengers.
 
-use switchboard_api::v1::{AccessEntry, ListReportsRequest, Report, change_access_request::Item};
+use switchboard_api::v1::{
+    AccessEntry, ChangeAccessRequest, ListReportsRequest, Report, change_access_request::Item,
+};
 use switchboard_core::runtime::Call;
 use switchboard_device::{Offline, Outgoing, new_message_id};
 use switchboard_harness::parse_json;
@@ -189,7 +191,8 @@ async fn a_device_that_was_away_shows_and_answers_nothing_of_a_blocked_user() {
         |user: String| AccessEntry { user: user.into(), blocked: Some(true), ..<_>::default() };
     for entries in users.map(block).collect::<Vec<_>>().chunks(256) {
         let change = Item { user: "bob".into(), entries: entries.to_vec(), ..<_>::default() };
-        devices.store().change_access(vec![change]).await.unwrap();
+        let request = ChangeAccessRequest { items: vec![change], ..Default::default() };
+        devices.store().change_access(request).await.unwrap();
     }
     bob.messenger.show("mallory", vec![shown]).await.unwrap();
     bob.go_online().await;

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use switchboard_engine::internal::fs::RealFiles;
 use switchboard_engine::internal::log::Log;
+use switchboard_engine::internal::{fs::RealFiles, owner::read_directory_kind};
 use switchboard_engine::{DirectoryKind, Durability, Options, Store, StoreRestoreError};
 use switchboard_harness::{TIMEOUT, dev_args, free_addresses, wait_until};
 use switchboard_replicated::{ClusterError, ClusterOptions, ReplicatedStore};
@@ -98,7 +98,7 @@ fn check_restores_refuse(dir: &Path, kind: DirectoryKind, backups: &Path) {
 /// Tries every opening that is not meant for `kind`.
 async fn check_others_refuse(dir: &Path, kind: DirectoryKind, backups: &Path) {
     let before = read_tree(dir);
-    assert_eq!(DirectoryKind::read(&RealFiles, dir).unwrap(), kind, "{dir:?}");
+    assert_eq!(read_directory_kind(&RealFiles, dir).unwrap(), kind, "{dir:?}");
     if kind != DirectoryKind::Store {
         check_stores_refuse(dir, kind);
     }

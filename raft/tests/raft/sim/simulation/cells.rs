@@ -82,7 +82,7 @@ impl Simulation {
                     address: format!("node-{}", 3 * cell + 2),
                 };
                 for change in [init, add(1), add(2)].into_iter().take(nodes / 3) {
-                    while cell == 0 && node.change_cells(change.clone()).await.is_err() {
+                    while cell == 0 && node.change_cells(change.clone(), 0).await.is_err() {
                         tokio::time::sleep(Duration::from_millis(50)).await;
                     }
                 }
@@ -139,7 +139,7 @@ impl Simulation {
         let first = self.processes[0].node().expect("open");
         self.processes[0].spawn(async move {
             let change = CellChange::BeginMove { shard: 0, to: CELLS[1].into() };
-            while first.change_cells(change.clone()).await.is_err() {
+            while first.change_cells(change.clone(), 0).await.is_err() {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         });
@@ -172,7 +172,7 @@ impl Simulation {
             1..4 => CellChange::AbortMove { shard },
             other => CellChange::BeginMove { shard, to: CELLS[other as usize % cells].into() },
         };
-        self.processes[index].spawn(async move { drop(node.change_cells(change).await) });
+        self.processes[index].spawn(async move { drop(node.change_cells(change, 0).await) });
     }
 
     fn list_maps(&self) -> Vec<CellMap> {

@@ -230,7 +230,7 @@ impl BackupRestoreArgs {
             switchboard_store::restore_store_dir(&self.file, &options)
         } else {
             let open = self.open_for_each_pass(&bar);
-            let restored = switchboard_store::restore_onto_node(open, &options, |_| {});
+            let restored = switchboard_store::restore(open, &options, |_| {});
             restored.map(|(restored, contents)| {
                 let values = contents.values.clone();
                 cluster_backup = contents.meta.is_some().then_some(contents);

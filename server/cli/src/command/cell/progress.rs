@@ -111,8 +111,7 @@ impl CellOperation {
                 if let Change::BeginMove(request) = &mut change {
                     request.refuse_split = refuse_split;
                 }
-                self.client
-                    .change_cells_with(ChangeCellsRequest { change: Some(change), request_id })
+                self.client.change_cells(ChangeCellsRequest { change: Some(change), request_id })
             };
             let message = match begin_move(call).await {
                 Err(Error::Rejected { reason, message })

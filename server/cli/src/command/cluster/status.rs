@@ -7,7 +7,7 @@ use switchboard_engine::{Clock as _, SystemClock};
 use switchboard_output::format::format_minute;
 use switchboard_output::{CommandError, OutputFormat};
 use switchboard_process::telemetry::printable_line;
-use switchboard_sdk::internal::AddressReport;
+use switchboard_sdk::internal::{AddressReport, ClientInternals as _};
 use switchboard_store::summary::StoreSummary;
 use switchboard_store::view::{ClusterProblem, ClusterView, Severity, find_problems};
 

@@ -7,7 +7,6 @@ use switchboard_api::v1::{DrainNodeRequest, DrainNodesRequest};
 use switchboard_output::{
     CommandError, OutputFormat, object, print_json_line, print_line, row, table,
 };
-use switchboard_process::telemetry;
 use switchboard_sdk::{Client, Error};
 
 use crate::command::moves::{
@@ -91,26 +90,12 @@ impl NodeDrainArgs {
     /// Returns the new placement version.
     async fn mark_nodes(&self, client: &Client, nodes: &[u64]) -> Result<u64, Error> {
         let Self { undo, force, .. } = *self;
-        if nodes.len() > 1 {
-            let node_ids = nodes.to_vec();
-            let request = DrainNodesRequest { node_ids, undo, force, ..Default::default() };
-            match client.drain_nodes(request).await {
-                Err(Error::Rejected { reason, .. })
-                    if matches!(&reason[..], "UNIMPLEMENTED" | "RELEASE_TOO_OLD") =>
-                {
-                    telemetry::print(
-                        "warning: a node runs an earlier release, so these nodes are marked one by one",
-                    );
-                }
-                marked => return marked,
-            }
-        }
-        let mut placement_version = 0;
-        for &node_id in nodes {
+        if let [node_id] = *nodes {
             let request = DrainNodeRequest { node_id, undo, force, ..Default::default() };
-            placement_version = client.drain_node_with(request).await?;
+            return client.drain_node(request).await;
         }
-        Ok(placement_version)
+        let node_ids = nodes.to_vec();
+        client.drain_nodes(DrainNodesRequest { node_ids, undo, force, ..Default::default() }).await
     }
 
     fn name_next_step(&self, nodes: &[u64]) -> String {

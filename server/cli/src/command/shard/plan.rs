@@ -17,7 +17,7 @@ use switchboard_transport::text_from_bytes;
 
 use crate::command::confirmation::begin_move;
 use crate::command::moves::{
-    EndedMoves, MoveProgress, PlacementGoal, PlannedMove, build_move_table, fetch_plan, shard_bytes,
+    EndedMoves, MoveProgress, PlacementGoal, PlannedMove, build_move_table, shard_bytes,
 };
 use crate::command::store_client::StoreArgs;
 
@@ -75,7 +75,8 @@ struct MovePlan {
 impl ShardPlanArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect_to_majority().await?;
-        let response = fetch_plan(&client, self.force).await?;
+        let response =
+            client.plan_rebalance(v1::PlanRebalanceRequest { force: self.force }).await?;
         let plan = MovePlan {
             placement_version: response.placement_version,
             moves: response.moves.iter().copied().map(PlannedMove::from).collect(),

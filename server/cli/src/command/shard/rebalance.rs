@@ -197,7 +197,7 @@ impl RebalanceState {
     async fn fetch(client: &Client, force: bool) -> Result<Self, Error> {
         // In this order, a move that ends meanwhile is listed although it is done, and none is missed.
         let mut running = client.list_moves().await?;
-        let plan = client.plan_rebalance_with(v1::PlanRebalanceRequest { force }).await?;
+        let plan = client.plan_rebalance(v1::PlanRebalanceRequest { force }).await?;
         running.extend(client.list_moves().await?);
         let running = Vec::from_iter(BTreeSet::from_iter(running.iter().map(PlannedMove::from)));
         let (nodes, map) = tokio::try_join!(client.list_nodes(), client.shard_map())?;

@@ -7,7 +7,8 @@ use clap::{Args, Subcommand, ValueEnum};
 use switchboard_api::limits::BUDGET_REFILL_NS;
 use switchboard_api::v1::change_access_request::Item;
 use switchboard_api::v1::{
-    AccessEntry, AccessPolicy, Budget, GetAccessRequest, GetAccessResponse, ItemStatus,
+    AccessEntry, AccessPolicy, Budget, ChangeAccessRequest, GetAccessRequest, GetAccessResponse,
+    ItemStatus,
 };
 use switchboard_api::validate;
 use switchboard_output::format::{format_user, parse_user};
@@ -164,7 +165,8 @@ impl AccessListCommand {
 
 async fn change(client: &Client, items: Vec<Item>) -> Result<(), CommandError> {
     items.iter().try_for_each(validate::access_change).map_err(CommandError::usage)?;
-    client.change_access(items).await?.iter().try_for_each(|result| match result.status() {
+    let request = ChangeAccessRequest { items, ..Default::default() };
+    client.change_access(request).await?.iter().try_for_each(|result| match result.status() {
         ItemStatus::TooLarge => Err(CommandError::new("an access list is full: remove entries")),
         status => check_status(status),
     })

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use switchboard_api::v1::{StoredValue, ValueRef};
-use switchboard_engine::{Store, StoreError, ValueError, ValueInfo, Values};
+use switchboard_engine::{Store, StoreError, ValueError, ValueInfo, Values, internal::list_infos};
 use switchboard_output::CommandError;
 
 use crate::command::store_snapshot::{SnapshotReadError, read_snapshot};
@@ -17,7 +17,7 @@ pub(super) fn get(dir: &Path, name: &ValueRef) -> Result<Option<StoredValue>, Co
 
 pub(super) fn list(dir: &Path, prefix: &ValueRef) -> Result<Vec<StoredValue>, CommandError> {
     let read = |store: &Store| {
-        select_scope(store, prefix).prefix(&prefix.key).into_infos().map_err(classify_error)
+        list_infos(select_scope(store, prefix).prefix(&prefix.key)).map_err(classify_error)
     };
     Ok(read_snapshot(dir, read)?.iter().map(describe).collect())
 }

@@ -189,7 +189,7 @@ pub(crate) async fn receive(
     let writing = tokio::task::spawn_blocking(move || {
         let mut partial = match partials.take(group_id, id, offset) {
             Some(partial) => partial,
-            None if offset == 0 => node.begin_snapshot_for(&replica, urgency)?,
+            None if offset == 0 => node.begin_snapshot(&replica, urgency)?,
             None => return Err(io::ErrorKind::NotFound.into()),
         };
         let _job = node.log().budget().begin_job(urgency, size);

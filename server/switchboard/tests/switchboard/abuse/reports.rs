@@ -7,7 +7,9 @@ use switchboard_api::device::v1::error::Code;
 use switchboard_api::franking::{
     KEY_BYTES, append_commitment, commit, derive_content_key, derive_franking_key,
 };
-use switchboard_api::v1::{Report, ReportableContent, ReportedFile, ReportedMessage};
+use switchboard_api::v1::{
+    Report, ReportableContent, ReportedFile, ReportedMessage, SubmitReportRequest,
+};
 use uuid::Uuid;
 
 use super::frame_device::{FrameDevice, message, new_id};
@@ -133,7 +135,8 @@ fn pages_have_each_report_of_all_shards_once_while_some_are_removed() {
         // One user has more than a page.
         let submit = |number: usize| {
             let reporter = format!("user-{}", number.max(40)).into();
-            client.submit_report(Report { reporter, ..build_report(Vec::new()) })
+            let report = Some(Report { reporter, ..build_report(Vec::new()) });
+            client.submit_report(SubmitReportRequest { report, ..Default::default() })
         };
         futures::future::try_join_all((0..80).map(submit)).await.unwrap();
     });

@@ -295,10 +295,10 @@ impl AccidentRun {
                 let done = done.clone();
                 let error = error.clone();
                 process.spawn(async move {
-                    while let Err(failure) = node.change_cells(change.clone()).await {
+                    while let Err(failure) = node.change_cells(change.clone(), 0).await {
                         *error.lock() = Some(failure);
                         for change in &first {
-                            drop(node.change_cells(change.clone()).await);
+                            drop(node.change_cells(change.clone(), 0).await);
                         }
                         tokio::time::sleep(Duration::from_millis(50)).await;
                     }

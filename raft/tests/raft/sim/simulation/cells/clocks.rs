@@ -32,7 +32,7 @@ impl Simulation {
         let first = self.processes[0].node().expect("open");
         self.processes[0].spawn(async move {
             let change = CellChange::BeginMove { shard, to: CELLS[1].into() };
-            while first.change_cells(change.clone()).await.is_err() {
+            while first.change_cells(change.clone(), 0).await.is_err() {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         });

@@ -7,7 +7,10 @@ use serde_json::{Value, json};
 use switchboard_engine::{
     ALL_DEVICES, DeviceId, MessageKind, Session,
     directory::{DeviceSession, DeviceStatus},
-    internal::StoredMessage,
+    internal::{
+        StoredMessage,
+        directory_backend::{device_session, device_status},
+    },
 };
 use uuid::Uuid;
 
@@ -55,13 +58,13 @@ pub(super) fn read_sessions(user: &Bytes, line: &Value) -> Vec<DeviceSession> {
     let read = |fields: &Value| {
         let mut session = create_session(DeviceId::new(user.clone(), field(fields, "device")), 0);
         session.connected_at_ms = field(fields, "connected_at_ms");
-        DeviceSession::new(session, field::<String>(fields, "gateway").into())
+        device_session(session, field::<String>(fields, "gateway").into())
     };
     field::<Vec<Value>>(line, "sessions").iter().map(read).collect()
 }
 
 pub(super) fn read_status(user: &Bytes, fields: &Value) -> DeviceStatus {
-    DeviceStatus::new(
+    device_status(
         DeviceId::new(user.clone(), field(fields, "device")),
         field(fields, "is_connected"),
         fields["last_seen_ms"].as_u64().unwrap_or(0),
