@@ -4,6 +4,7 @@ import { spawn } from "node:child_process";
 import { createHash, randomBytes, timingSafeEqual } from "node:crypto";
 import { once } from "node:events";
 import { readFileSync } from "node:fs";
+import { readFile } from "node:fs/promises";
 import { createServer } from "node:http";
 import { hostname } from "node:os";
 import { createInterface } from "node:readline";
@@ -99,6 +100,19 @@ async function sendForBackEnd(/** @type {Request} */ request, /** @type {string}
   const answer = await call({ type: "send", from: SYSTEM_USER, id, to, text });
   if (answer.type === "sent") return [200, answer];
   return [answer.type === "failed" ? 503 : 400, answer];
+}
+
+/**
+ * Answers `/` with a file of this folder.
+ * @param {string} file
+ * @param {Request} request
+ * @param {import("node:http").ServerResponse} response
+ */
+export async function sendPage(file, request, response) {
+  const isRoot = request.url?.split("?")[0] === "/";
+  const page = isRoot && (await readFile(new URL(file, import.meta.url)).catch(() => null));
+  if (page) response.writeHead(200, { "Content-Type": "text/html" }).end(page);
+  else response.writeHead(404).end();
 }
 
 async function listen(/** @type {import("node:http").Server} */ server, port = "0") {

@@ -1,9 +1,10 @@
 // A WebSocket gateway on `switchboard directory`. docs/directory.md describes its frames.
+// Open /?token=TOKEN in a browser.
 //
 // node pipe_gateway.mjs SECRET_FILE PORT [--back-end SECRET_FILE PORT] FLAGS_OF_THE_DIRECTORY…
 import { createServer } from "node:http";
 import { WebSocketServer } from "ws";
-import { checkToken, connect, FRAME_BYTES_MAX, serve } from "./pipe_directory.mjs";
+import { checkToken, connect, FRAME_BYTES_MAX, sendPage, serve } from "./pipe_directory.mjs";
 
 const LOGIN_TIMEOUT_MS = 10_000;
 const PING_INTERVAL_MS = 20_000;
@@ -17,9 +18,9 @@ function serveDevice(/** @type {any} */ socket) {
   socket.on("close", () => connection?.close());
   socket.on("message", (/** @type {Buffer} */ frame) => {
     try {
-      const { token, ack, id, to, text } = JSON.parse(frame.toString());
+      const { token, resume, ack, id, to, text } = JSON.parse(frame.toString());
       if (!connection) {
-        connection = connect(checkToken(token), (line) => tellDevice(socket, line));
+        connection = connect({ ...checkToken(token), resume }, (line) => tellDevice(socket, line));
         return clearTimeout(loginTimer);
       }
       const line = ack === undefined ? { type: "send", id, to, text } : { type: "ack", seq: ack };
@@ -31,10 +32,10 @@ function serveDevice(/** @type {any} */ socket) {
 }
 
 function tellDevice(/** @type {any} */ socket, /** @type {any} */ line) {
-  const { seq, id, from, text, reason, code = "invalid" } = line;
+  const { device: tab, resumed, seq, id, from, text, reason, code = "invalid" } = line;
   const type = line.type === "error" && "id" in line ? "refused" : line.type;
   if (socket.bufferedAmount > UNREAD_BYTES_MAX) return socket.terminate();
-  if (type === "connected") socket.send(JSON.stringify({ ready: true }));
+  if (type === "connected") socket.send(JSON.stringify({ ready: true, tab, resumed }));
   if (type === "message") socket.send(JSON.stringify({ seq, id, from, text }));
   if (type === "sent") socket.send(JSON.stringify({ sent: id }));
   if (type === "refused") socket.send(JSON.stringify({ refused: id, reason }));
@@ -58,7 +59,7 @@ function closeWhenSilent(/** @type {any} */ socket) {
   socket.on("close", () => clearInterval(timer));
 }
 
-const server = createServer((_, response) => response.writeHead(426).end("use a WebSocket"));
+const server = createServer((...exchange) => sendPage("websocket_page.html", ...exchange));
 const sockets = new WebSocketServer({ server, maxPayload: FRAME_BYTES_MAX });
 sockets.on("connection", serveDevice);
 sockets.on("connection", closeWhenSilent);

@@ -1,6 +1,8 @@
 """A WebSocket gateway on `switchboard directory`. docs/directory.md describes its frames.
 
 python3 pipe_gateway.py SECRET_FILE PORT [--back-end SECRET_FILE PORT] FLAGS_OF_THE_DIRECTORY…
+
+Open /?token=TOKEN in a browser.
 """
 
 # mypy: disable-error-code="import-not-found"
@@ -29,6 +31,7 @@ FRAME_BYTES_MAX = 2**19
 LOGIN_TIMEOUT_S = 10
 PING_INTERVAL_S = 20
 SYSTEM_USER = "switchboard:system"
+PAGE = Path(__file__).with_name("websocket_page.html")
 
 Line = dict[str, Any]
 
@@ -99,8 +102,9 @@ def check_token(token: str, key: jwt.PyJWK) -> Line:
 def tell_device(socket: Any, line: Line) -> None:
     kind = "refused" if line["type"] == "error" and "id" in line else line["type"]
     closed = {"closed": line.get("reason"), "code": line.get("code", "invalid")}
+    tab = {"tab": line["device"], "resumed": line["resumed"]} if "resumed" in line else {}
     frame = {
-        "connected": {"ready": True},
+        "connected": {"ready": True, **tab},
         "message": {key: line.get(key) for key in ("seq", "id", "from", "text")},
         "sent": {"sent": line.get("id")},
         "refused": {"refused": line.get("id"), "reason": line.get("reason")},
@@ -118,7 +122,7 @@ async def serve_device(directory: Directory, key: jwt.PyJWK, socket: Any) -> Non
     write = partial(directory.write, connection=connection)
     try:
         login = json.loads(await asyncio.wait_for(socket.recv(), LOGIN_TIMEOUT_S))
-        await write("connect", **check_token(login["token"], key))
+        await write("connect", resume=login.get("resume"), **check_token(login["token"], key))
         async for text in socket:
             frame = json.loads(text)
             if "ack" in frame:
@@ -129,6 +133,18 @@ async def serve_device(directory: Directory, key: jwt.PyJWK, socket: Any) -> Non
         tell_device(socket, {"type": "error", "reason": repr(error)})
     del directory.listeners[connection]
     await write("close")
+
+
+def send_page(socket: Any, request: Any) -> Any:
+    """Returns `None` for the handshake of a WebSocket."""
+    if "Upgrade" in request.headers:
+        return None
+    if request.path.partition("?")[0] != "/" or not PAGE.exists():
+        return socket.respond(404, "")
+    response = socket.respond(200, PAGE.read_text("utf-8"))
+    del response.headers["Content-Type"]
+    response.headers["Content-Type"] = "text/html"
+    return response
 
 
 def start_back_end_route(directory: Directory, secret: bytes, port: int) -> int:
@@ -187,6 +203,7 @@ async def main() -> None:
         serve,
         HOST,
         options.port,
+        process_request=send_page,
         max_size=FRAME_BYTES_MAX,
         # Without pings, a closed laptop would stay online.
         ping_interval=PING_INTERVAL_S,

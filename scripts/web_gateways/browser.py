@@ -53,31 +53,42 @@ class PageLoad:
     connections: list[list[int]] = field(default_factory=list)
 
 
+def start_chromium(site: Site, profile: str) -> str:
+    """Returns the address of its DevTools."""
+    flags = [
+        f"--user-data-dir={site.work / profile}",
+        "--headless",
+        "--disable-gpu",
+        "--no-first-run",
+        "--disable-background-networking",
+        "--disable-component-update",
+        "--disable-sync",
+        "--disable-background-timer-throttling",
+        "--no-proxy-server",
+        "--remote-debugging-port=0",
+    ]
+    flags += ["--no-sandbox"] if os.geteuid() == 0 else []
+    command = [shutil.which("chromium") or "chromium", *flags]
+    process = subprocess.Popen(command, stderr=subprocess.PIPE, text=True)
+    site.cleanup.callback(process.wait)
+    site.cleanup.callback(process.terminate)
+    assert process.stderr
+    listening = next(line for line in process.stderr if "DevTools listening" in line)
+    return str(urllib.parse.urlparse(listening.split()[-1]).netloc)
+
+
+def open_page(chromium: str, url: str) -> str:
+    """Returns the URL of the new tab's DevTools."""
+    with request(f"http://{chromium}/json/new?{urllib.parse.quote(url)}", method="PUT") as answer:
+        return str(json.load(answer)["webSocketDebuggerUrl"])
+
+
 class Browser:
     def __init__(self, site: Site) -> None:
         self.page = site.work / "page.html"
         self.page.write_text(PAGE)
         self.loads: list[PageLoad] = []
-        profile = site.work / "profile"
-        flags = [
-            "--headless",
-            "--disable-gpu",
-            "--no-first-run",
-            "--disable-background-networking",
-            "--disable-component-update",
-            "--disable-sync",
-            "--disable-background-timer-throttling",
-            "--no-proxy-server",
-            "--remote-debugging-port=0",
-        ]
-        flags += ["--no-sandbox"] if os.geteuid() == 0 else []
-        command = [shutil.which("chromium") or "chromium", f"--user-data-dir={profile}", *flags]
-        process = subprocess.Popen(command, stderr=subprocess.PIPE, text=True)
-        site.cleanup.callback(process.wait)
-        site.cleanup.callback(process.terminate)
-        assert process.stderr
-        listening = next(line for line in process.stderr if "DevTools listening" in line)
-        self.address = urllib.parse.urlparse(listening.split()[-1]).netloc
+        self.address = start_chromium(site, "profile")
 
     async def observe(self, socket: Any) -> None:
         load = PageLoad(socket)
@@ -100,7 +111,7 @@ class Browser:
         settings = {"token": mint_token(user), "user": user, "workers": urls, "observer": observer}
         url = f"{self.page.as_uri()}#{urllib.parse.quote(json.dumps(settings))}"
         count = len(self.loads)
-        request(f"http://{self.address}/json/new?{urllib.parse.quote(url)}", method="PUT").close()
+        open_page(self.address, url)
         await wait_for("the tab is connected", lambda: len(self.loads) > count)
         return self.loads[-1]
 

@@ -8,6 +8,7 @@ from typing import Any
 
 import websockets
 
+from .scale import Child, Line
 from .site import WAIT_MAX_S, Site, Worker, mint_token, request
 
 WINDOW = 64
@@ -25,10 +26,10 @@ def mint_bad_tokens() -> list[str]:
     ]
 
 
-async def log_in(worker: Worker, token: str) -> tuple[Any, Any]:
+async def log_in(worker: Worker, token: str, resume: int | None = None) -> tuple[Any, Any]:
     """Returns the socket and its first frame."""
     socket = await websockets.connect(worker.url, proxy=None)
-    await socket.send(json.dumps({"token": token}))
+    await socket.send(json.dumps({"token": token, "resume": resume}))
     return socket, json.loads(await socket.recv())
 
 
@@ -48,8 +49,14 @@ async def check_logins(old: Worker, new: Worker, user: int) -> None:
     tabs = [await log_in(worker, mint_token(user)) for worker in (old, new, new)]
     await new.notify(user, "shipped")
     for socket, answer in tabs:
-        assert answer == {"ready": True}, answer
+        assert answer["ready"] and not answer["resumed"], answer
         assert json.loads(await socket.recv())["text"] == "shipped"
+
+    socket, answer = tabs[0]
+    await socket.close()
+    socket, resumed = await log_in(new, mint_token(user), resume=answer["tab"])
+    assert resumed == {**answer, "resumed": True}, resumed
+    assert json.loads(await socket.recv())["text"] == "shipped"
 
     phone, _ = await log_in(old, mint_token(f"app-{user}", device=2))
     await log_in(new, mint_token(f"app-{user}", device=2))
@@ -70,28 +77,30 @@ async def check_silent_socket_is_closed(worker: Worker) -> None:
     assert b"ready" in await reader.read()
 
 
-def read_events(worker: Worker, last_event_id: str) -> list[tuple[str, str]]:
-    """Returns the id and the text of each event of one response."""
+def read_events(worker: Worker, last_event_id: str) -> list[dict[str, str]]:
+    """Returns the fields of each event of one response."""
     url = f"{worker.url}/events?token={mint_token('reader')}"
     with request(url, headers={"Last-Event-ID": last_event_id}) as response:
-        lines = response.read().decode().splitlines()
-    ids = [line.removeprefix("id: ") for line in lines if line.startswith("id: ")]
-    bodies = [
-        json.loads(line.removeprefix("data: ")) for line in lines if line.startswith("data: ")
-    ]
-    return [(id, body["text"]) for id, body in zip(ids, bodies, strict=True)]
+        blocks = response.read().decode().split("\n\n")[:-1]
+    return [dict(line.split(": ", 1) for line in block.splitlines()) for block in blocks]
 
 
-async def check_events(workers: list[Worker]) -> None:
+async def check_events(workers: list[Worker], back_end: Child) -> None:
     for token in mint_bad_tokens():
         assert request(f"{workers[0].url}/events?token={token}").status == 401
-    texts = [f"event\n{number}" for number in range(2 * WINDOW + 10)]
+    texts = [f"event\n{number}" for number in range(3 * WINDOW + 10)]
     for text in texts:
         await workers[0].notify("reader", text)
-    events = [("9" * 19, "")]
-    for turn in range(3):
-        events += await asyncio.to_thread(read_events, workers[turn % 2], events[-1][0])
-    assert [text for _, text in events[1:]] == texts, events
+    events = await asyncio.to_thread(read_events, workers[0], f"700:{'9' * 19}")
+    events += await asyncio.to_thread(read_events, workers[1], events[-1]["id"])
+    reports: list[Line] = []
+    back_end.on_line = reports.append
+    await back_end.call([{"type": "watch", "request": 1, "users": ["reader"]}], "presence")
+    for worker in workers:
+        events += await asyncio.to_thread(read_events, worker, events[-1]["id"])
+    assert all(line["sessions"] for line in reports if line["type"] == "presence"), reports
+    assert [it["event"] for it in events if "event" in it] == ["gap", *3 * ["ready"]], events
+    assert [json.loads(it["data"])["text"] for it in events if "event" not in it] == texts, events
 
 
 async def check_examples(site: Site) -> None:
@@ -100,7 +109,7 @@ async def check_examples(site: Site) -> None:
         old, new = site.start_worker(file), site.start_worker(file)
         checks.append(check_back_end_route(new))
         if file.startswith("sse"):
-            checks.append(check_events([old, new]))
+            checks.append(check_events([old, new], Child(site, "back-end")))
         else:
             checks += [check_logins(old, new, user), check_silent_socket_is_closed(old)]
     await asyncio.wait_for(asyncio.gather(*checks), WAIT_MAX_S)

@@ -85,12 +85,15 @@ async def check_churn(site: Site) -> None:
         await closing.call(({"type": "close", "connection": it} for it in numbers), "ended")
     during = (await count_devices(back_end), *count_stored(site))
     dying.process.kill()
+    killed_at = time.monotonic()
     await wait_for(
         "the sessions and messages are as before", lambda: count_stored(site) == before[1:]
     )
+    seconds = time.monotonic() - killed_at
     after = (await count_devices(back_end), *count_stored(site))
     print(
-        f"churn: devices, sessions and messages: {before}, {during} at the kill, {after} after it"
+        f"churn: devices, sessions and messages: {before}, {during} at the kill, "
+        f"and {after} {seconds:.0f} s later"
     )
     assert after == before
 

@@ -168,8 +168,11 @@ pub enum ValidationError {
         /// What is wrong.
         problem: &'static str,
     },
-    /// A claim with a `tab_number` names a device, or the number is out of range.
-    #[error("invalid shared connection: the device must be 0, and `tab_number` 2 to 65535")]
+    /// The claim of a tab names a device or two tabs, or the number is out of range.
+    #[error(
+        "invalid shared connection: the device must be 0, and either `tab_number` or \
+         `resumed_tab_number` 2 to 65535"
+    )]
     InvalidTab,
 }
 

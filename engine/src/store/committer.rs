@@ -28,7 +28,8 @@ use futures_channel::oneshot;
 use futures_lite::future::block_on;
 use parking_lot::Mutex;
 
-use self::dropped_writes::{CallResult, DroppedWrites};
+pub(super) use self::dropped_writes::CallResult;
+use self::dropped_writes::DroppedWrites;
 pub(super) use self::expiry::ExpiryBacklog;
 use self::gatherer::CallGatherer;
 use self::queued_call::{QueuedCall, is_refusal, take_entry};
@@ -70,6 +71,8 @@ pub(super) struct Committer {
     pub(super) listeners: Arc<SessionListeners>,
     pub(super) time: StoreTime,
     queue: SegQueue<QueuedCall>,
+    /// The sum of [`QueuedCall::further_callers`] in `queue`.
+    further_callers: AtomicUsize,
     pub(super) dropped_writes: DroppedWrites,
     /// Held while calls are taken from the queue and committed. A store without syncs or without
     /// threads gathers no calls.
@@ -115,6 +118,7 @@ impl Committer {
             shard,
             listeners: Arc::default(),
             queue: SegQueue::new(),
+            further_callers: AtomicUsize::new(0),
             dropped_writes: DroppedWrites::default(),
             commit_lock: Mutex::new(gatherer),
             on_arrival,
@@ -251,6 +255,14 @@ impl Committer {
         self.enqueue(self.prepare_call(commands))
     }
 
+    /// Like [`Self::submit`], for commands that each have a caller of their own.
+    pub(super) fn submit_batch(&self, commands: Vec<Command>, caller: oneshot::Sender<CallResult>) {
+        let further_callers = commands.len().saturating_sub(1);
+        self.further_callers.fetch_add(further_callers, Ordering::Relaxed);
+        let call = self.prepare_call(commands);
+        self.push(QueuedCall { caller: Some(caller), further_callers, ..call });
+    }
+
     fn prepare_call(&self, commands: Vec<Command>) -> QueuedCall {
         let needs_space = commands.iter().any(|it| it.stores_data() && !self.may_use_reserve(it));
         QueuedCall { needs_space, ..QueuedCall::new(commands) }
@@ -265,7 +277,12 @@ impl Committer {
 
     fn enqueue(&self, call: QueuedCall) -> oneshot::Receiver<CallResult> {
         let (caller, result) = oneshot::channel();
-        self.queue.push(QueuedCall { caller: Some(caller), ..call });
+        self.push(QueuedCall { caller: Some(caller), ..call });
+        result
+    }
+
+    fn push(&self, call: QueuedCall) {
+        self.queue.push(call);
         if let Some(on_arrival) = &self.on_arrival {
             // Sending fails if the last signal is still there.
             let _ = on_arrival.try_send(());
@@ -273,7 +290,16 @@ impl Committer {
         if !self.wake_commit_thread() {
             self.commit_queued();
         }
-        result
+    }
+
+    fn pop(&self) -> Option<QueuedCall> {
+        let call = self.queue.pop()?;
+        self.further_callers.fetch_sub(call.further_callers, Ordering::Relaxed);
+        Some(call)
+    }
+
+    fn count_queued_callers(&self) -> usize {
+        self.queue.len() + self.further_callers.load(Ordering::Relaxed)
     }
 
     /// Returns false if the store has no commit thread.
@@ -300,13 +326,13 @@ impl Committer {
         mut gatherer: Option<&mut CallGatherer>,
         own: Option<QueuedCall>,
     ) -> Option<CallResult> {
-        let count_waiting = || self.queue.len() + usize::from(own.is_some());
+        let count_waiting = || self.count_queued_callers() + usize::from(own.is_some());
         if let Some(gatherer) = &mut gatherer
             && count_waiting() > 0
         {
             gatherer.gather(count_waiting);
         }
-        let queued = (0..self.queue.len()).map_while(|_| self.queue.pop());
+        let queued = (0..self.queue.len()).map_while(|_| self.pop());
         let mut calls = VecDeque::new();
         let mut own_result = None;
         for call in queued.chain(own) {
@@ -338,7 +364,10 @@ impl Committer {
             match self.shard.poison_on_panic(|| self.commit_entry(format, build_entry)) {
                 Ok(replies) => {
                     if let Some(gatherer) = &mut gatherer {
-                        gatherer.note_commit(began_at, counts.len(), self.queue.len());
+                        let committed = calls.iter().take(counts.len());
+                        let callers = committed.map(|call| 1 + call.further_callers).sum();
+                        let waiting = self.count_queued_callers();
+                        gatherer.note_commit(began_at, counts.len(), callers, waiting);
                     }
                     let mut replies = replies.into_iter();
                     for (call, count) in calls.iter_mut().zip(counts) {
@@ -473,7 +502,7 @@ impl Committer {
 }
 
 /// The error for the further calls of a failed entry. An error that cannot be cloned becomes `Closed`.
-fn copy_error(error: &StoreError) -> StoreError {
+pub(super) fn copy_error(error: &StoreError) -> StoreError {
     match error {
         StoreError::Append(error) => error.clone().into(),
         StoreError::Refused { status } => StoreError::Refused { status: *status },

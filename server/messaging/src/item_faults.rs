@@ -98,6 +98,9 @@ impl CheckedItem for v1::enqueue_request::Item {
 impl CheckedItem for v1::claim_request::Item {
     fn check(&self) -> Result<(), ItemFault> {
         match validate::claim_item(self) {
+            Err(error @ ValidationError::InvalidTab) if self.tab_number == 0 => {
+                Err(build_fault("resumed_tab_number", error))
+            }
             Err(error @ ValidationError::InvalidTab) => Err(build_fault("tab_number", error)),
             checked => in_device("device", checked),
         }

@@ -35,8 +35,8 @@ pub struct SessionInfo {
 /// A message in a mailbox. The body is opaque to all servers.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Message {
-    /// Exactly 16 bytes (UUIDv7), chosen by the sending device. Sender and message id together
-    /// identify a message that is sent again. From format 4 on, the receiving user counts too.
+    /// Exactly 16 bytes (UUIDv7), chosen by the sending device. Sender, receiving user and message id
+    /// together identify a message that is sent again.
     #[prost(bytes = "bytes", tag = "1")]
     pub message_id: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "2")]
@@ -129,7 +129,6 @@ pub struct MailboxHistory {
     pub acknowledged_seq: u64,
 }
 /// Why an item of a batch is INVALID, or has a field that is TOO_LARGE.
-/// Nodes of release 0.7.0 and earlier do not say.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ItemFault {
     /// The position of the item in the request, from 0.
@@ -247,8 +246,7 @@ pub struct AccessEntry {
     /// This user is refused with NOT_ALLOWED under every policy. A device cannot change this field.
     #[prost(bool, optional, tag = "4")]
     pub forbidden: ::core::option::Option<bool>,
-    /// Messages of this user wake no device. A change is ignored unless it is from a device, and the
-    /// cluster writes storage format 6.
+    /// Messages of this user wake no device. A change is ignored unless it is from a device.
     #[prost(bool, optional, tag = "5")]
     pub muted: ::core::option::Option<bool>,
 }
@@ -505,8 +503,7 @@ pub mod access_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Decides who may write to a user, and how much a user may send. Each call fails with
-    /// FAILED_PRECONDITION until the cluster writes storage format 5.
+    /// Decides who may write to a user, and how much a user may send.
     #[derive(Debug, Clone)]
     pub struct AccessServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -685,8 +682,7 @@ pub mod access_service_server {
             request: tonic::Request<super::ChargeRequest>,
         ) -> std::result::Result<tonic::Response<super::ChargeResponse>, tonic::Status>;
     }
-    /// Decides who may write to a user, and how much a user may send. Each call fails with
-    /// FAILED_PRECONDITION until the cluster writes storage format 5.
+    /// Decides who may write to a user, and how much a user may send.
     #[derive(Debug)]
     pub struct AccessServiceServer<T> {
         inner: Arc<T>,
@@ -1002,7 +998,7 @@ pub mod claim_request {
         #[prost(uint64, tag = "2")]
         pub connection_id: u64,
         /// Stored with the device, to wake it up. Empty: keep the current token. A single NUL character
-        /// (U+0000): forget it. At most 4,096 bytes, and 512 until the cluster writes storage format 2.
+        /// (U+0000): forget it. At most 4,096 bytes.
         #[prost(string, tag = "3")]
         pub push_token: ::prost::alloc::string::String,
         /// When the login token of the device was issued, Unix milliseconds. If it was revoked since,
@@ -1023,6 +1019,11 @@ pub mod claim_request {
         /// writes storage format 11.
         #[prost(bool, tag = "7")]
         pub token_names_no_device: bool,
+        /// In place of `tab_number`: an earlier tab to resume, with the messages that it has not
+        /// acknowledged. If the result is INVALID, the tab is not resumed: claim a new one, with another
+        /// number. Needs storage format 11.
+        #[prost(uint32, tag = "8")]
+        pub resumed_tab_number: u32,
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1059,7 +1060,6 @@ pub mod claim_response {
         /// Version of the signed list of the user's devices; 0: there is none.
         #[prost(uint64, tag = "8")]
         pub device_list_version: u64,
-        /// Unset until the cluster writes storage format 4.
         #[prost(message, optional, tag = "9")]
         pub mailbox_history: ::core::option::Option<super::MailboxHistory>,
         /// See `GetAccessResponse.version`.
@@ -1075,7 +1075,8 @@ pub mod claim_response {
         /// session has ended. Do not repeat the claim, but close its connection.
         #[prost(bool, tag = "13")]
         pub is_overtaken: bool,
-        /// With INVALID, for a claim with `tab_number`. A node of release 0.7.0 refuses it without a reason.
+        /// With INVALID, for the claim of a tab. A node of release 0.8.0 refuses `resumed_tab_number` without
+        /// a reason.
         #[prost(enumeration = "TabRefusal", tag = "14")]
         pub tab_refusal: i32,
         /// With FENCED: this device is not revoked, but its token names no device, and another one is
@@ -1104,8 +1105,10 @@ pub mod claim_response {
         UserHasKeys = 2,
         /// The user has the maximum number of devices, and none of them is a tab.
         TooManyDevices = 3,
-        /// The operator has to run `switchboard cluster upgrade` first.
+        /// Only from a node of release 0.8.0, in a storage format below 10.
         ClusterUpgradeNeeded = 4,
+        /// The tab to resume is gone, or the cluster does not write storage format 11 yet.
+        NotResumable = 5,
     }
     impl TabRefusal {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -1119,6 +1122,7 @@ pub mod claim_response {
                 Self::UserHasKeys => "TAB_REFUSAL_USER_HAS_KEYS",
                 Self::TooManyDevices => "TAB_REFUSAL_TOO_MANY_DEVICES",
                 Self::ClusterUpgradeNeeded => "TAB_REFUSAL_CLUSTER_UPGRADE_NEEDED",
+                Self::NotResumable => "TAB_REFUSAL_NOT_RESUMABLE",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1129,6 +1133,7 @@ pub mod claim_response {
                 "TAB_REFUSAL_USER_HAS_KEYS" => Some(Self::UserHasKeys),
                 "TAB_REFUSAL_TOO_MANY_DEVICES" => Some(Self::TooManyDevices),
                 "TAB_REFUSAL_CLUSTER_UPGRADE_NEEDED" => Some(Self::ClusterUpgradeNeeded),
+                "TAB_REFUSAL_NOT_RESUMABLE" => Some(Self::NotResumable),
                 _ => None,
             }
         }
@@ -1276,8 +1281,7 @@ pub struct LocateRequest {
     pub users: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     #[prost(enumeration = "Read", tag = "2")]
     pub read: i32,
-    /// Asks for `LocateResponse.packed`. A node may still answer in the plain form, as those up to
-    /// release 0.6.0 do.
+    /// Asks for `LocateResponse.packed`. A node may still answer in the plain form.
     #[prost(bool, tag = "3")]
     pub packed: bool,
 }
@@ -1288,8 +1292,8 @@ pub struct LocateResponse {
     /// An upper bound on the age of the data; 0 for LEASE and LINEARIZABLE.
     #[prost(uint64, tag = "2")]
     pub staleness_ms: u64,
-    /// The gateways of the sessions, each once. One is missing if the node has not heard of it yet, or
-    /// is of release 0.6.0 or older: then ask `GatewayService.List`.
+    /// The gateways of the sessions, each once. One is missing if the node has not heard of it yet:
+    /// then ask `GatewayService.List`.
     #[prost(message, repeated, tag = "3")]
     pub gateways: ::prost::alloc::vec::Vec<GatewayName>,
     /// If it is not empty, it replaces `results` and `gateways`. See "The packed reply" in
@@ -1536,8 +1540,7 @@ pub mod session_service_client {
             let request = request.into_request().map(client::OutgoingRequests::single);
             client::decode(client::call(&mut self.inner, path, request).await)
         }
-        /// Forgets push tokens that their push service no longer knows. UNAVAILABLE until the cluster
-        /// writes storage format 2.
+        /// Forgets push tokens that their push service no longer knows.
         pub async fn forget_push_token(
             &mut self,
             request: impl tonic::IntoRequest<super::ForgetPushTokenRequest>,
@@ -1627,8 +1630,7 @@ pub mod session_service_server {
             tonic::Response<super::UnregisterResponse>,
             tonic::Status,
         >;
-        /// Forgets push tokens that their push service no longer knows. UNAVAILABLE until the cluster
-        /// writes storage format 2.
+        /// Forgets push tokens that their push service no longer knows.
         async fn forget_push_token(
             &self,
             request: tonic::Request<super::ForgetPushTokenRequest>,
@@ -2537,7 +2539,7 @@ pub struct GatewayInfo {
     /// Set for a gateway of another cell. Only Watch names those.
     #[prost(string, tag = "12")]
     pub cell: ::prost::alloc::string::String,
-    /// From the last KeepAlive. Empty if the process or a node on the way runs release 0.7.0.
+    /// From the last KeepAlive.
     #[prost(string, repeated, tag = "13")]
     pub alarm_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "14")]
@@ -3202,6 +3204,9 @@ pub mod enqueue_response {
         pub prev_seq: u64,
         #[prost(enumeration = "super::ItemStatus", tag = "4")]
         pub status: i32,
+        /// True if `device` is a tab, which has a copy of the message of device 1.
+        #[prost(bool, tag = "5")]
+        pub is_tab: bool,
     }
     #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct Result {
@@ -3273,7 +3278,7 @@ pub struct AckRequest {
     #[prost(message, repeated, tag = "1")]
     pub items: ::prost::alloc::vec::Vec<ack_request::Item>,
     /// How long the removal may wait to share a log entry with the next write to its shard. At most 1,000
-    /// is used. Nodes of release 0.2 and earlier never wait.
+    /// is used.
     #[prost(uint32, tag = "2")]
     pub wait_ms_max: u32,
     /// Optional: 16 random bytes. See "Calls that take effect once" in docs/protocol.md.
@@ -3321,7 +3326,7 @@ pub struct StatRequest {
     #[prost(message, repeated, tag = "1")]
     pub items: ::prost::alloc::vec::Vec<stat_request::Item>,
     /// Ask the leaders of the shards, so that the results include every write that was answered before.
-    /// Otherwise any replica answers. Nodes of release 0.6.0 and earlier ignore this field.
+    /// Otherwise any replica answers.
     #[prost(bool, tag = "2")]
     pub asks_leader: bool,
 }
@@ -4167,7 +4172,7 @@ pub struct ApplyPlanRequest {
     #[prost(bool, tag = "4")]
     pub force: bool,
     /// The moves are the first ones of a rebalance. The cluster then goes on until it is even, also if
-    /// the placement has changed since the plan. A release before 0.6.0 makes only these moves.
+    /// the placement has changed since the plan.
     #[prost(bool, tag = "5")]
     pub rebalance: bool,
     /// Optional: a random number. See "Calls that take effect once" in docs/protocol.md.
@@ -4283,11 +4288,10 @@ pub struct ShardMapResponse {
     pub placement: ::prost::alloc::vec::Vec<ShardInfo>,
     #[prost(message, repeated, tag = "5")]
     pub other_cells: ::prost::alloc::vec::Vec<CellRoute>,
-    /// The storage format that the cluster writes. 0: the node runs release 0.3 or an earlier one.
+    /// The storage format that the cluster writes.
     #[prost(uint32, tag = "6")]
     pub format_active: u32,
-    /// Hexadecimal. A restore changes it. Empty: the node has no cluster, or runs release 0.7.0 or an
-    /// earlier one.
+    /// Hexadecimal. A restore changes it. Empty: the node has no cluster.
     #[prost(string, tag = "7")]
     pub cluster_id: ::prost::alloc::string::String,
     /// The same in all cells of one system. Empty: the cluster is not a cell.
@@ -4441,7 +4445,6 @@ pub struct StatusResponse {
     /// The names of those alarms that mean that clients are refused.
     #[prost(string, repeated, tag = "31")]
     pub refusing_alarm_names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Unset in the status of a release before 0.6.0.
     #[prost(uint64, optional, tag = "32")]
     pub disk_free_bytes: ::core::option::Option<u64>,
     /// The memory of the process, and of its machine or container. 0: unknown.
@@ -4454,7 +4457,7 @@ pub struct StatusResponse {
     /// The newest complete backup that this node knows of, Unix milliseconds. 0: none.
     #[prost(uint64, tag = "36")]
     pub last_backup_ms: u64,
-    /// The limit for the values of the replicas on this node. 0: a release before 0.6.0.
+    /// The limit for the values of the replicas on this node.
     #[prost(uint64, tag = "37")]
     pub node_value_bytes_max: u64,
     /// The part of the free disk space that new data must not use.
@@ -6594,7 +6597,7 @@ pub mod node_set_service_client {
             self
         }
         /// Like ClusterService.DrainNode, for all of the nodes or for none. No replica moves from one of
-        /// them to another. Fails with RELEASE_TOO_OLD while release 0.7.0 leads the meta group.
+        /// them to another.
         pub async fn drain(
             &mut self,
             request: impl tonic::IntoRequest<super::DrainNodesRequest>,
@@ -6625,7 +6628,7 @@ pub mod node_set_service_server {
     #[async_trait]
     pub trait NodeSetService: std::marker::Send + std::marker::Sync + 'static {
         /// Like ClusterService.DrainNode, for all of the nodes or for none. No replica moves from one of
-        /// them to another. Fails with RELEASE_TOO_OLD while release 0.7.0 leads the meta group.
+        /// them to another.
         async fn drain(
             &self,
             request: tonic::Request<super::DrainNodesRequest>,
@@ -8672,8 +8675,7 @@ pub mod key_service_client {
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
     /// Public keys of devices, with which other devices encrypt messages for them. Devices check all
-    /// signatures, and the store checks those of lists too. Each call fails with FAILED_PRECONDITION until
-    /// the cluster writes storage format 3.
+    /// signatures, and the store checks those of lists too.
     #[derive(Debug, Clone)]
     pub struct KeyServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -8854,8 +8856,7 @@ pub mod key_service_server {
         >;
     }
     /// Public keys of devices, with which other devices encrypt messages for them. Devices check all
-    /// signatures, and the store checks those of lists too. Each call fails with FAILED_PRECONDITION until
-    /// the cluster writes storage format 3.
+    /// signatures, and the store checks those of lists too.
     #[derive(Debug)]
     pub struct KeyServiceServer<T> {
         inner: Arc<T>,
@@ -9177,7 +9178,7 @@ pub struct LoadReport {
     /// The nodes that have not answered. The requests of their clients are missing.
     #[prost(uint64, repeated, tag = "7")]
     pub silent_node_ids: ::prost::alloc::vec::Vec<u64>,
-    /// The same for the nodes of release 0.7.0, which do not record their load.
+    /// Always empty.
     #[prost(uint64, repeated, tag = "8")]
     pub old_node_ids: ::prost::alloc::vec::Vec<u64>,
 }
@@ -9592,8 +9593,7 @@ pub struct ReportedMessage {
     pub enqueued_at_ms: u64,
     #[prost(bytes = "bytes", tag = "4")]
     pub franking_tag: ::prost::bytes::Bytes,
-    /// Unset if the message has no file, or no proof of it. Until the cluster writes storage format 6,
-    /// the store leaves it out.
+    /// Unset if the message has no file, or no proof of it.
     #[prost(message, optional, tag = "5")]
     pub file: ::core::option::Option<ReportedFile>,
 }
@@ -9699,8 +9699,7 @@ pub mod report_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Reports of users about other users. A report stays until the back end removes it. Each call fails
-    /// with FAILED_PRECONDITION until the cluster writes storage format 5.
+    /// Reports of users about other users. A report stays until the back end removes it.
     #[derive(Debug, Clone)]
     pub struct ReportServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -9864,8 +9863,7 @@ pub mod report_service_server {
             tonic::Status,
         >;
     }
-    /// Reports of users about other users. A report stays until the back end removes it. Each call fails
-    /// with FAILED_PRECONDITION until the cluster writes storage format 5.
+    /// Reports of users about other users. A report stays until the back end removes it.
     #[derive(Debug)]
     pub struct ReportServiceServer<T> {
         inner: Arc<T>,
@@ -10747,7 +10745,7 @@ pub mod user_service_client {
         /// Refuses logins whose token was issued before this call, and ends their connections. The result
         /// is OK once no gateway serves them any more. It is UNAVAILABLE if a gateway did not answer in
         /// time. The tokens are revoked in this case too, and the store keeps trying until the connections
-        /// have ended. The call fails with FAILED_PRECONDITION until the cluster writes storage format 2.
+        /// have ended.
         pub async fn revoke(
             &mut self,
             request: impl tonic::IntoRequest<super::RevokeRequest>,
@@ -10788,7 +10786,7 @@ pub mod user_service_server {
         /// Refuses logins whose token was issued before this call, and ends their connections. The result
         /// is OK once no gateway serves them any more. It is UNAVAILABLE if a gateway did not answer in
         /// time. The tokens are revoked in this case too, and the store keeps trying until the connections
-        /// have ended. The call fails with FAILED_PRECONDITION until the cluster writes storage format 2.
+        /// have ended.
         async fn revoke(
             &self,
             request: tonic::Request<super::RevokeRequest>,
@@ -11023,7 +11021,7 @@ pub struct StoredValue {
     /// Only in a scan and in a watch.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: ::prost::bytes::Bytes,
-    /// Up to 1.5 MiB, and before format 6 up to 512 KiB. A hash or a set can grow to 8 MiB.
+    /// Up to 1.5 MiB. A hash or a set can grow to 8 MiB.
     #[prost(bytes = "bytes", tag = "2")]
     pub data: ::prost::bytes::Bytes,
     /// The length of the value, even if `data` is left out.
@@ -11277,7 +11275,7 @@ pub mod write_values_response {
         pub version: u64,
         /// The sum of an increment, or the number of values or fields that were added or removed. After
         /// FLUSH_SHARD: the number of shards that the cell of `key` has. With MEMORY_FULL: the limit
-        /// in bytes, from release 0.5.0 on.
+        /// in bytes.
         #[prost(sint64, tag = "4")]
         pub number: i64,
     }
@@ -11526,8 +11524,7 @@ pub mod value_service_client {
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
     /// The key-value store. Every node answers for every key. While a shard elects a leader, the node
-    /// holds the request for up to 10 seconds. Needs format 5. Hashes, sets, EXPIRES_THEN and the
-    /// operations after DELETE_ALL need format 6. Sorted sets and keys above 1,024 bytes need format 7.
+    /// holds the request for up to 10 seconds.
     #[derive(Debug, Clone)]
     pub struct ValueServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -11716,8 +11713,7 @@ pub mod value_service_server {
         ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
     }
     /// The key-value store. Every node answers for every key. While a shard elects a leader, the node
-    /// holds the request for up to 10 seconds. Needs format 5. Hashes, sets, EXPIRES_THEN and the
-    /// operations after DELETE_ALL need format 6. Sorted sets and keys above 1,024 bytes need format 7.
+    /// holds the request for up to 10 seconds.
     #[derive(Debug)]
     pub struct ValueServiceServer<T> {
         inner: Arc<T>,
@@ -12028,7 +12024,7 @@ pub mod value_collection_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Calls on several values at once. Nodes have it from release 0.5.0 on.
+    /// Calls on several values at once.
     #[derive(Debug, Clone)]
     pub struct ValueCollectionServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -12111,7 +12107,7 @@ pub mod value_collection_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Makes all writes or none. Needs format 6.
+        /// Makes all writes or none.
         pub async fn apply(
             &mut self,
             request: impl tonic::IntoRequest<super::ApplyValuesRequest>,
@@ -12167,7 +12163,7 @@ pub mod value_collection_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ValueCollectionServiceServer.
     #[async_trait]
     pub trait ValueCollectionService: std::marker::Send + std::marker::Sync + 'static {
-        /// Makes all writes or none. Needs format 6.
+        /// Makes all writes or none.
         async fn apply(
             &self,
             request: tonic::Request<super::ApplyValuesRequest>,
@@ -12192,7 +12188,7 @@ pub mod value_collection_service_server {
             tonic::Status,
         >;
     }
-    /// Calls on several values at once. Nodes have it from release 0.5.0 on.
+    /// Calls on several values at once.
     #[derive(Debug)]
     pub struct ValueCollectionServiceServer<T> {
         inner: Arc<T>,
@@ -12544,7 +12540,6 @@ pub struct PeerHello {
     /// The caller is in another cell, and only forwards requests. `cluster_id` is that of the called node.
     #[prost(bool, tag = "10")]
     pub is_from_other_cell: bool,
-    /// Releases up to 0.6.0 leave it out.
     #[prost(message, optional, tag = "11")]
     pub summary: ::core::option::Option<ClusterSummary>,
 }
@@ -12803,7 +12798,7 @@ pub struct ScanShardResponse {
     /// The active format of the shard's cell. 0: that cell is older than format 6.
     #[prost(uint32, tag = "6")]
     pub format: u32,
-    /// Without `next_after`. A leader of release 0.4.0 leaves it unset.
+    /// Without `next_after`.
     #[prost(message, optional, tag = "7")]
     pub listed_namespaces: ::core::option::Option<ListNamespacesResponse>,
 }
@@ -12874,7 +12869,7 @@ pub struct TellClientsResponse {
     #[prost(bool, tag = "2")]
     pub is_relayed: bool,
 }
-/// Publications, in their order. A release before 0.6.0 does not know this call.
+/// Publications, in their order.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TellBatchRequest {
     #[prost(message, repeated, tag = "1")]
@@ -13096,7 +13091,7 @@ pub mod memory_response {
         pub node_id: u64,
         #[prost(uint64, tag = "2")]
         pub memory_bytes: u64,
-        /// The limit for the values of its replicas. 0: a release before 0.6.0.
+        /// The limit for the values of its replicas.
         #[prost(uint64, tag = "3")]
         pub value_bytes_max: u64,
     }
@@ -13619,6 +13614,9 @@ pub struct InstallSnapshotResponse {
 pub struct ReportedEntriesRequest {
     #[prost(uint32, tag = "1")]
     pub group: u32,
+    /// Asks for the progress of wake-ups, instead of that of events. Release 0.8.0 ignores this field.
+    #[prost(bool, tag = "2")]
+    pub is_about_wake_ups: bool,
 }
 /// Log indexes of the group.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -14737,6 +14735,17 @@ pub struct ReportConnectionsResponse {
     #[prost(bool, tag = "1")]
     pub has_webhook: bool,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WakeUpRequest {
+    /// At most 4,096. Without any, the node only asks whether the chat process sends wake-ups.
+    #[prost(message, repeated, tag = "1")]
+    pub devices: ::prost::alloc::vec::Vec<DeviceRef>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WakeUpResponse {
+    #[prost(bool, tag = "1")]
+    pub sends_wake_ups: bool,
+}
 /// A batch of sends and receipts.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RouteRequest {
@@ -14749,12 +14758,12 @@ pub struct RouteRequest {
     /// would overtake it. They get UNAVAILABLE, and must be sent again after the failed send.
     #[prost(uint64, tag = "3")]
     pub failures_seen: u64,
-    /// Devices that have disconnected while messages waited for them. Chat wakes up those that do not
-    /// connect again. There is no result for them.
+    /// Devices to wake, for a chat process of release 0.8.0. Later releases ignore this field, because
+    /// the store reports each device that has disconnected with a message unread.
     #[prost(message, repeated, tag = "4")]
     pub disconnected: ::prost::alloc::vec::Vec<DeviceRef>,
-    /// Devices that wait for keys. Gateways up to release 0.5.0 also name devices that have connected
-    /// or disconnected. Only for a chat process that has asked for them. There is no result for them.
+    /// Devices that wait for keys. Only for a chat process that has asked for them. There is no result
+    /// for them.
     #[prost(message, repeated, tag = "5")]
     pub connections: ::prost::alloc::vec::Vec<ConnectionChange>,
     /// Chat passes each item on to the gateway of its connection, or drops it. There is no result.
@@ -15477,6 +15486,299 @@ pub mod connection_event_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// Generated client implementations.
+#[cfg(feature = "grpc")]
+pub mod wake_up_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Served by chat processes to store nodes.
+    #[derive(Debug, Clone)]
+    pub struct WakeUpServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl WakeUpServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> WakeUpServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> WakeUpServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            WakeUpServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Wakes devices whose session has ended with a message unread. Waits while the process has too many
+        /// wake-ups, and answers when it has sent these or has to postpone them. After an error, the node
+        /// reports the devices again.
+        pub async fn wake_up(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WakeUpRequest>,
+        ) -> std::result::Result<tonic::Response<super::WakeUpResponse>, tonic::Status> {
+            use crate::rpc::client;
+            let path = "/switchboard.v1.WakeUpService/WakeUp";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "grpc")]
+pub mod wake_up_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with WakeUpServiceServer.
+    #[async_trait]
+    pub trait WakeUpService: std::marker::Send + std::marker::Sync + 'static {
+        /// Wakes devices whose session has ended with a message unread. Waits while the process has too many
+        /// wake-ups, and answers when it has sent these or has to postpone them. After an error, the node
+        /// reports the devices again.
+        async fn wake_up(
+            &self,
+            request: tonic::Request<super::WakeUpRequest>,
+        ) -> std::result::Result<tonic::Response<super::WakeUpResponse>, tonic::Status>;
+    }
+    /// Served by chat processes to store nodes.
+    #[derive(Debug)]
+    pub struct WakeUpServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> WakeUpServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for WakeUpServiceServer<T>
+    where
+        T: WakeUpService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/switchboard.v1.WakeUpService/WakeUp" => {
+                    #[allow(non_camel_case_types)]
+                    struct WakeUpSvc<T: WakeUpService>(pub Arc<T>);
+                    impl<
+                        T: WakeUpService,
+                    > tonic::server::UnaryService<super::WakeUpRequest>
+                    for WakeUpSvc<T> {
+                        type Response = super::WakeUpResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::WakeUpRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as WakeUpService>::wake_up(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WakeUpSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for WakeUpServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "switchboard.v1.WakeUpService";
+    impl<T> tonic::server::NamedService for WakeUpServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DrainRequest {
     /// Devices per second; 0: the default (1,000).
@@ -15806,9 +16108,13 @@ pub struct WatchGatewayEventsRequest {
     pub gateway_id: u32,
     #[prost(uint64, tag = "2")]
     pub incarnation: u64,
-    /// Set by nodes: only these shards, from the replicas of the called node.
+    /// Only these shards, from the replicas of the called node. Empty: all shards, which any node serves.
+    /// The numbers change with a split, so leave this empty unless you watch the shard map.
     #[prost(uint32, repeated, tag = "3")]
     pub shards: ::prost::alloc::vec::Vec<u32>,
+    /// Asks for `GatewayEvent.message`. A node before release 0.9.0 ignores this.
+    #[prost(bool, tag = "4")]
+    pub accepts_messages: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GatewayEvent {
@@ -15818,6 +16124,14 @@ pub struct GatewayEvent {
     pub session: ::core::option::Option<SessionInfo>,
     #[prost(uint64, tag = "3")]
     pub seq: u64,
+    /// With `accepts_messages`: the message, as Fetch would return it. It is missing if its body exceeds
+    /// 4 KiB, if the device's mailbox was full, or if the gateway reads the stream too slowly.
+    ///
+    /// Let `last` be the seq that the connection has delivered last. Ignore the event if `seq <= last`.
+    /// Deliver the message if `prev_seq <= last`, it has not expired, the connection's first fetch has
+    /// finished, and no fetch or page is pending. In all other cases, fetch.
+    #[prost(message, optional, tag = "4")]
+    pub message: ::core::option::Option<Message>,
 }
 /// Nested message and enum types in `GatewayEvent`.
 pub mod gateway_event {
@@ -15836,7 +16150,7 @@ pub mod gateway_event {
     pub enum Kind {
         /// Earlier events are missing. Check that each session is still current, and fetch its mailbox.
         Started = 0,
-        /// The device has a new message. Fetch with `seq` as `min_position`.
+        /// The device has a new message. Unless `message` serves, fetch with `seq` as `min_position`.
         Message = 1,
         /// Close the connection: the device has a newer one.
         Replaced = 2,
@@ -16024,7 +16338,8 @@ pub mod gateway_event_service_client {
         }
         /// For a gateway that has registered with the address `none`, and so serves no DeliveryService.
         /// Sends STARTED, and then each event for the sessions of one incarnation. It never skips an event:
-        /// it ends with UNAVAILABLE instead. Then watch again, at any node.
+        /// it ends with UNAVAILABLE instead, also if too many events are unread. Then watch again, at any
+        /// node. The leader of a shard has its events a few milliseconds before the other nodes.
         pub async fn watch(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchGatewayEventsRequest>,
@@ -16076,7 +16391,8 @@ pub mod gateway_event_service_server {
             + 'static;
         /// For a gateway that has registered with the address `none`, and so serves no DeliveryService.
         /// Sends STARTED, and then each event for the sessions of one incarnation. It never skips an event:
-        /// it ends with UNAVAILABLE instead. Then watch again, at any node.
+        /// it ends with UNAVAILABLE instead, also if too many events are unread. Then watch again, at any
+        /// node. The leader of a shard has its events a few milliseconds before the other nodes.
         async fn watch(
             &self,
             request: tonic::Request<super::WatchGatewayEventsRequest>,
@@ -16779,6 +17095,9 @@ pub mod methods {
         ConnectionEventService {
             Report(Single v1::ReportConnectionsRequest) -> Single v1::ReportConnectionsResponse;
         }
+        WakeUpService {
+            WakeUp(Single v1::WakeUpRequest) -> Single v1::WakeUpResponse;
+        }
         DrainService {
             Drain(Single v1::DrainRequest) -> Streamed v1::DrainResponse;
         }
@@ -16940,6 +17259,8 @@ pub mod methods {
         v1::UpgradeResponse,
         v1::VerifyRequest,
         v1::VerifyResponse,
+        v1::WakeUpRequest,
+        v1::WakeUpResponse,
         v1::WatchGatewayEventsRequest,
         v1::WatchGatewaysRequest,
         v1::WatchGatewaysResponse,

@@ -43,13 +43,17 @@ impl ack_request::Item {
 }
 
 impl claim_request::Item {
-    /// The device that gets the session. For a shared connection, that is the new tab.
+    /// The number of the new or resumed tab. `None` unless the connection is shared.
+    #[must_use]
+    pub fn claimed_tab(&self) -> Option<u32> {
+        [self.tab_number, self.resumed_tab_number].into_iter().find(|number| *number != 0)
+    }
+
+    /// The device that gets the session. For a shared connection, that is the tab.
     #[must_use]
     pub fn claimed_device(&self) -> Option<v1::DeviceRef> {
         let mut device = self.device.clone()?;
-        if self.tab_number != 0 {
-            device.device = self.tab_number;
-        }
+        device.device = self.claimed_tab().unwrap_or(device.device);
         Some(device)
     }
 }
@@ -82,10 +86,11 @@ pub fn enqueue_item(item: &v1::enqueue_request::Item) -> Result<(), ValidationEr
 /// Checks an item of `Claim`, except its push token: an invalid push token must not prevent a
 /// login.
 pub fn claim_item(item: &claim_request::Item) -> Result<(), ValidationError> {
-    if item.tab_number == 0 {
+    let Some(tab) = item.claimed_tab() else {
         return device("device", item.device.as_ref()).map(|_| ());
-    }
-    let is_valid_number = (2..=u16::MAX.into()).contains(&item.tab_number);
+    };
+    let has_one_number = item.tab_number == 0 || item.resumed_tab_number == 0;
+    let is_valid_number = has_one_number && (2..=u16::MAX.into()).contains(&tab);
     if destination("device", item.device.as_ref())?.device != 0 || !is_valid_number {
         return Err(ValidationError::InvalidTab);
     }

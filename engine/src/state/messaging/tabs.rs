@@ -174,7 +174,8 @@ pub(super) fn copy_to_tabs(
         let Some(session) = tab.view().session() else { return };
         let device = tab.view().number();
         reply.sessions.push(session.to_session(&command.to_user, device));
-        reply.stored.push(DeviceEnqueueReply { device, seq, prev_seq, status: CommandStatus::Ok });
+        let status = CommandStatus::Ok;
+        reply.stored.push(DeviceEnqueueReply { device, seq, prev_seq, status, is_tab: true });
     });
 }
 

@@ -314,11 +314,22 @@ impl ShardModel {
         let status = CommandStatus::Duplicate;
         addressed
             .filter(waits)
-            .map(|n| DeviceEnqueueReply { device: *n, seq, prev_seq: 0, status })
+            .map(|n| DeviceEnqueueReply {
+                device: *n,
+                seq,
+                prev_seq: 0,
+                status,
+                is_tab: self.is_copy_for_tab(c, *n),
+            })
             .collect()
     }
 
+    fn is_copy_for_tab(&self, c: &Enqueue, number: u16) -> bool {
+        self.login_of(&DeviceId::new(c.to_user.clone(), number)).device != number
+    }
+
     fn store_message(&mut self, c: &Enqueue, number: u16, seq: u64) -> DeviceEnqueueReply {
+        let is_tab = self.is_copy_for_tab(c, number);
         let id = DeviceId { user: c.to_user.clone(), device: number };
         let ttl_ms = if c.ttl_ms == 0 { u64::MAX } else { c.ttl_ms }.min(self.rules.ttl_ms_max);
         let rules = self.rules;
@@ -333,6 +344,7 @@ impl ShardModel {
                 seq: 0,
                 prev_seq: 0,
                 status: CommandStatus::MailboxFull,
+                is_tab,
             };
         }
         device.mailbox.push(ModelMessage {
@@ -344,7 +356,7 @@ impl ShardModel {
             enqueued_at_ms: now_ms,
             expires_at_ms: now_ms + ttl_ms,
         });
-        DeviceEnqueueReply { device: number, seq, prev_seq, status: CommandStatus::Ok }
+        DeviceEnqueueReply { device: number, seq, prev_seq, status: CommandStatus::Ok, is_tab }
     }
 
     /// Returns the replaced session and the evicted device (0 if none). `None` if the user has too

@@ -1,11 +1,22 @@
 //! Directories that earlier releases have written, and how a new store differs from them.
 
-use std::{path::Path, process::Command, sync::Arc};
+use std::{path::Path, sync::Arc};
 
-use switchboard_engine::{ALL_DEVICES, DeviceId, Durability, ManualClock, Options, Store};
+use switchboard_engine::internal::{
+    Enqueue, FORMAT_NEWEST, FORMAT_OLDEST_SERVED,
+    fs::{Files as _, sim::SimFiles, write_atomic},
+    log::WriterMode,
+    store_format,
+};
+use switchboard_engine::{
+    ALL_DEVICES, CommandStatus, DeviceId, Durability, ManualClock, Options, Store,
+    internal::StoreCommands as _,
+};
 
 use super::{
-    START_MS, fetch_bodies, message,
+    START_MS,
+    directory::login_time,
+    fetch_bodies, message,
     values::{SECOND, start},
 };
 
@@ -17,12 +28,7 @@ const DIRS: [&str; 4] = ["synced-closed", "synced-killed", "mapped-closed", "map
 const NAMESPACES: [&str; 2] = ["checkpoint", "log"];
 
 fn unpack_stores(release: &str) -> tempfile::TempDir {
-    let root = tempfile::tempdir().unwrap();
-    let archive = format!("tests/engine/store/released/stores-{release}.tar.gz");
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(archive);
-    let tar = Command::new("tar").arg("-xzf").arg(archive).current_dir(&root).status();
-    assert!(tar.unwrap().success());
-    root
+    crate::unpack(&format!("store/released/stores-{release}.tar.gz"))
 }
 
 fn options() -> Options {
@@ -52,8 +58,10 @@ fn check_store_opens_whole(dir: &Path, durability: Durability) {
     let store = Store::open_with(dir, options.clone(), durability).unwrap();
     check_contents(&store);
     assert!(store.directory().locate("carol").unwrap().is_empty(), "her tab has ended");
+    assert_eq!(store_format(&store), FORMAT_OLDEST_SERVED);
     let old = store.values().in_namespace("log").get("count").unwrap().unwrap();
     assert!(store.put("new", "v", None).unwrap() > old.version());
+    assert_eq!(store_format(&store), FORMAT_OLDEST_SERVED, "release 0.8.0 still opens it");
     store.compact().unwrap();
     store.close().unwrap();
     check_contents(&Store::open(dir, options).unwrap());
@@ -87,12 +95,114 @@ fn in_a_new_store_an_id_is_a_repeat_only_for_the_same_recipient() {
 }
 
 #[test]
-fn an_old_store_keeps_its_format_until_the_first_write_of_its_directory() {
+fn after_its_rise_a_store_recognizes_the_ids_of_its_old_format() {
     let root = unpack_stores("0.3");
     let store = Store::open(root.path().join(DIRS[0]), options()).unwrap();
-    assert_eq!(count_stored_notices(&store, 1_000), 1);
-    store.directory().send(("ann", 1), 1, "bob", "hello").unwrap();
-    // The new format hashes ids in another way, and still finds those of the old one.
-    assert_eq!(count_stored_notices(&store, 1_000), 0);
-    assert_eq!(count_stored_notices(&store, 1_001), 100);
+    let to_bob = message(0, &DeviceId::new("bob", ALL_DEVICES), b"again");
+    let repeat = Enqueue { message_id: [1; 16], ..to_bob };
+    assert_eq!(store.enqueue(&[repeat]).unwrap()[0].status, CommandStatus::Duplicate);
+    assert_eq!(count_stored_notices(&store, 1_000), 100);
+}
+
+#[test]
+fn a_new_store_has_the_newest_format() {
+    let (store, _) = start();
+    assert_eq!(store_format(&store), FORMAT_NEWEST);
+}
+
+#[test]
+fn a_store_of_format_10_rises_for_a_tab_or_for_a_user_who_begins_with_another_device() {
+    for needs_tab in [false, true] {
+        let root = unpack_stores("0.8");
+        let store = Store::open(root.path().join(DIRS[0]), options()).unwrap();
+        let gateway = store.directory().gateway("edge").unwrap();
+        let _known = [1, 2].map(|number| gateway.connect(("ann", number), login_time()).unwrap());
+        assert_eq!(store_format(&store), FORMAT_OLDEST_SERVED);
+        if needs_tab {
+            let tab = gateway.connect_shared("dave", login_time()).unwrap();
+            let number = tab.device().device;
+            tab.close().unwrap();
+            assert!(gateway.resume_shared("dave", number, login_time()).unwrap().is_resumed());
+        } else {
+            let _app = gateway.connect(("dave", 2), login_time()).unwrap();
+            store.directory().send(("ann", 1), 1, "dave", "").unwrap();
+            assert_eq!(store.stat(&DeviceId::new("dave", 1)).unwrap().messages, 0);
+        }
+        assert_eq!(store_format(&store), FORMAT_NEWEST);
+    }
+}
+
+const COPY: &str = "/store";
+
+fn copy_folder(from: &Path, disk: &SimFiles, to: &Path) {
+    disk.create_dir_all(to).unwrap();
+    for entry in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
+        let name = entry.file_name().into_string().unwrap();
+        if entry.path().is_dir() {
+            copy_folder(&entry.path(), disk, &to.join(name));
+        } else {
+            write_atomic(disk, to, &name, &std::fs::read(entry.path()).unwrap()).unwrap();
+        }
+    }
+}
+
+/// Returns a simulated disk with the killed store of `root` in [`COPY`], and the options for it.
+fn copy_to_disk(root: &Path, seed: u64) -> (SimFiles, Options) {
+    let disk = SimFiles::new(seed);
+    copy_folder(&root.join("synced-killed"), &disk, Path::new(COPY));
+    let mut options = super::options(&disk, &Arc::new(ManualClock::at_unix_ms(START_MS)));
+    options.log.writer = WriterMode::Stepped;
+    (disk, options)
+}
+
+/// Checks the contents too.
+fn read_format(options: &Options) -> u32 {
+    let store = Store::open_read_only(COPY, options.clone()).unwrap();
+    check_contents(&store);
+    store_format(&store)
+}
+
+#[test]
+fn a_crash_at_any_step_of_the_rise_loses_nothing() {
+    for release in RELEASES {
+        let root = unpack_stores(release);
+        for step in 1.. {
+            let (disk, options) = copy_to_disk(root.path(), step);
+            let old_format = read_format(&options);
+            disk.crash_at(disk.operations() + step);
+            let opened = Store::open(COPY, options.clone());
+            let has_crashed = disk.is_down();
+            disk.power_cut();
+            drop(opened);
+            let format = read_format(&options);
+            assert!(format == FORMAT_OLDEST_SERVED || (has_crashed && format == old_format));
+
+            let store = Store::open(COPY, options).unwrap();
+            assert_eq!(store_format(&store), FORMAT_OLDEST_SERVED, "{release}, step {step}");
+            check_contents(&store);
+            if !has_crashed {
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn on_a_full_disk_an_old_store_is_read_and_rises_before_its_first_write() {
+    let root = unpack_stores("0.3");
+    let (disk, options) = copy_to_disk(root.path(), 1);
+    disk.set_capacity(Some(disk.used()));
+    let operations = disk.operations();
+    let old_format = read_format(&options);
+    assert!(old_format < FORMAT_OLDEST_SERVED);
+    assert_eq!(disk.operations(), operations, "a read-only store changes nothing");
+
+    let store = Store::open(COPY, options).unwrap();
+    check_contents(&store);
+    assert!(store.put("new", "v", None).is_err());
+    assert_eq!(store_format(&store), old_format);
+
+    disk.set_capacity(None);
+    assert_eq!(count_stored_notices(&store, 1_000), 100, "the old format would store one");
+    assert_eq!(store_format(&store), FORMAT_OLDEST_SERVED);
 }

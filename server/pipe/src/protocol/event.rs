@@ -27,6 +27,9 @@ pub(crate) enum PipeEvent<'a> {
         /// The temporary number of a shared connection.
         #[serde(skip_serializing_if = "Option::is_none")]
         device: Option<u16>,
+        /// For a shared connection: whether it continues an earlier tab.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        resumed: Option<bool>,
     },
     Message(DeliveryFields<'a>),
     Receipt(DeliveryFields<'a>),

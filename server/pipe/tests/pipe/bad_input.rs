@@ -17,13 +17,13 @@ const BAD_LINES: &str = r#"hello => not a JSON object
 {"type":"close","connection":0} => unknown connection 0
 {"type":"close","connection":2} => unknown connection 2
 {"type":"ack","connection":1,"seq":7} => invalid `seq`
-{"type":"ack","connection":1,"seq":"7"} => 7 was not handed out
 {"type":"connect","connection":1,"user":"eve","issued_at_ms":1} => 1 is open already
 {"type":"connect","connection":2,"user":"eve"} => missing `issued_at_ms`
 {"type":"connect","connection":2,"user":"eve","device":2,"shared":true} => stands for device 1
+{"type":"connect","connection":2,"user":"eve","resume":40000} => only a shared connection
+{"type":"connect","connection":2,"user":"eve","shared":true,"resume":"x"} => invalid `resume`
 {"type":"connect","connection":2,"user":1.5,"issued_at_ms":1} => invalid `user`
 {"type":"connect","connection":2,"user":"eve","issued_at_ms":1,"ack_up_to":"x"} => invalid `ack_up_to`
-{"type":"ack","connection":1,"up_to":"7"} => 7 was not handed out
 {"type":"ack","connection":1,"up_to":"7","seq":"7"} => unexpected field `seq`
 {"type":"send","connection":1,"id":""} => 1 to 256 bytes
 SEND} => missing `text`

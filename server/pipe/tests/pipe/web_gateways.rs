@@ -47,6 +47,29 @@ fn server_sent_events_get_a_backlog_of_several_windows_by_reconnecting() {
 }
 
 #[test]
+fn a_resumed_tab_goes_on_after_its_last_event_and_any_other_number_gives_a_new_tab() {
+    let mut parent = TestParent::start();
+    let connect = |parent: &mut TestParent, connection, tab: &Value, seq: &Value, is_resumed| {
+        let mut login = connect_line(connection, "bob");
+        login["shared"] = true.into();
+        login["resume"] = tab.clone();
+        login["ack_up_to"] = seq.clone();
+        parent.write(&login);
+        parent.expect(&json!({"type": "connected", "resumed": is_resumed}))["device"].clone()
+    };
+    for (connection, unknown) in [(1, 0), (2, 1), (3, 700), (4, u64::MAX)] {
+        assert_ne!(connect(&mut parent, connection, &unknown.into(), &Value::Null, false), unknown);
+        close(&mut parent, connection);
+    }
+    fill_mailbox_of_bob(&parent, [MessageKind::Content; 2]);
+    let tab = connect(&mut parent, 5, &Value::Null, &Value::Null, false);
+    let messages = [0, 1].map(|number| parent.expect(&json!({"id": id(number)})));
+    close(&mut parent, 5);
+    assert_eq!(connect(&mut parent, 6, &tab, &messages[0]["seq"], true), tab);
+    parent.expect(&json!({"id": id(1)}));
+}
+
+#[test]
 fn an_ack_up_to_a_seq_removes_the_earlier_messages_too() {
     let mut parent = TestParent::start();
     fill_mailbox_of_bob(&parent, [MessageKind::Content; 3]);
@@ -58,6 +81,31 @@ fn an_ack_up_to_a_seq_removes_the_earlier_messages_too() {
     close(&mut parent, 1);
     parent.connect(2, "bob");
     parent.expect(&json!({"id": id(2)}));
+}
+
+#[test]
+fn a_surplus_ack_is_ignored_and_removes_no_message() {
+    let mut parent = TestParent::start();
+    fill_mailbox_of_bob(&parent, [MessageKind::Content; 2]);
+    parent.connect(1, "bob");
+    let messages = [0, 1].map(|number| parent.expect(&json!({"id": id(number)})));
+    let owed = &messages[1]["seq"];
+    close(&mut parent, 1);
+
+    parent.connect(2, "bob");
+    parent.expect(&json!({"id": id(0)}));
+    parent.expect(&json!({"id": id(1)}));
+    for _ in 0..2 {
+        parent.write(&json!({"type": "ack", "connection": 2, "seq": owed}));
+    }
+    for (request, up_to) in [(1, owed), (2, &json!(u64::MAX.to_string()))] {
+        parent.write(&json!({"type": "ack", "connection": 2, "up_to": up_to, "request": request}));
+        parent.expect(&json!({"type": "done", "request": request}));
+    }
+    let waiting = futures::executor::block_on(parent.store.directory().peek(("bob", 1), 0));
+    assert_eq!(Vec::from_iter(waiting.unwrap().iter().map(|message| message.id())), [0]);
+    parent.write(&send_line(2, 2, "ann", ""));
+    parent.expect(&json!({"type": "sent"}));
 }
 
 #[test]

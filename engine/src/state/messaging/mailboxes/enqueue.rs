@@ -110,6 +110,7 @@ impl ShardMailboxes<'_> {
                         seq,
                         prev_seq: 0,
                         status: CommandStatus::Duplicate,
+                        is_tab: device.is_tab(),
                     });
                 }
             }
@@ -211,7 +212,8 @@ impl ShardMailboxes<'_> {
             && command.from.device == number
             && command.from.user == command.to_user;
         let status = CommandStatus::MailboxFull;
-        let mut reply = DeviceEnqueueReply { device: number, seq: 0, prev_seq: 0, status };
+        let mut reply =
+            DeviceEnqueueReply { device: number, seq: 0, prev_seq: 0, status, is_tab: false };
         let dropped = device.change_mailbox(|mailbox| {
             // Read the tail before dropping messages. Gateways compare `prev_seq` with the seq that they
             // delivered last, even if that message is dropped now.

@@ -7,7 +7,9 @@ use switchboard_replicated::{
     directory::{ConnectionEnd, SYSTEM_USER},
 };
 
-use super::{Setup, assert_nothing_waits, connect, in_time, receive_text};
+use super::{
+    Setup, assert_nothing_waits, connect, in_time, open_tab, receive, receive_text, tabs::notify,
+};
 
 /// The number of each device, whether it is connected, and how many messages wait for it.
 async fn list(setup: &Setup, user: &str) -> Vec<(u16, bool, u64)> {
@@ -31,6 +33,17 @@ pub(super) async fn check_message_for_one_device(setup: &Setup) {
     }
 }
 
+pub(super) async fn check_user_who_has_only_the_app(setup: &Setup) {
+    let app = setup.east.connect(("app-bob", 2), SystemTime::now()).await.unwrap();
+    notify(setup, 1, "app-bob", "for the app").await;
+    app.ack(&receive(&app).await).await.unwrap();
+    assert_eq!(list(setup, "app-bob").await, [(1, false, 0), (2, true, 0)]);
+
+    open_tab(&setup.west, "app-bob").await.close().await.unwrap();
+    notify(setup, 2, "app-bob", "for the site too").await;
+    assert_eq!(list(setup, "app-bob").await, [(1, false, 1), (2, true, 1)]);
+}
+
 pub(super) async fn check_list(setup: &Setup) {
     let unknown = setup.back_end().devices("list-bob").await.unwrap();
     assert_eq!((unknown.len(), unknown[0].last_seen), (1, None));
@@ -42,7 +55,7 @@ pub(super) async fn check_list(setup: &Setup) {
     // The list comes from another node than the one that took the message.
     for count in 1..20 {
         sender.send((SYSTEM_USER, 1), count.into(), ("list-bob", 7), "").await.unwrap();
-        let expected = [(1, false, 1), (3, true, 1), (7, false, 1 + count)];
+        let expected = [(1, false, 0), (3, true, 1), (7, false, 1 + count)];
         assert_eq!(list(setup, "list-bob").await, expected);
     }
     assert!(setup.back_end().devices("list-bob").await.unwrap()[2].last_seen.is_some());

@@ -28,6 +28,8 @@ pub(super) async fn check_bad_input(setup: &Setup) {
         assert_refused(directory.locate(user).await, text);
         assert_refused(directory.watch([user]).await, text);
         assert_refused(directory.revoke(user).await, text);
+        assert_refused(directory.peek((user, 1), 0).await, text);
+        assert_refused(directory.purge((user, 1)).await, text);
         assert_refused(directory.erase(user).await, text);
         assert_refused(directory.set_policy(user, AccessPolicy::Everybody).await, text);
         assert_refused(directory.set_sender_rule("bad-bob", user, SenderRule::Blocked).await, text);
@@ -36,6 +38,8 @@ pub(super) async fn check_bad_input(setup: &Setup) {
     assert_refused(directory.gateway(&long).await, "name of 65 bytes");
     assert_refused(setup.east.connect(("bad-bob", 0), now).await, "bad-bob/0");
     assert_refused(directory.send(("bad-ann", 0), 1, "bad-bob", "").await, "bad-ann/0");
+    assert_refused(directory.peek(("bad-bob", 0), 0).await, "bad-bob/0");
+    assert_refused(directory.purge(("bad-bob", 0)).await, "bad-bob/0");
     assert_refused(bob.send(1, "bad-bob", vec![0; 65_537]).await, "65537 bytes");
     assert_refused(bob.send_with_ttl(1, "bad-bob", "", Duration::ZERO).await, "ttl of 0");
     assert_refused(directory.watch((0..1_025).map(|it| it.to_string())).await, "1025 users");
@@ -65,7 +69,6 @@ pub(super) async fn check_foreign_acknowledgement(setup: &Setup) {
     let message = receive(&bob).await;
     assert_refused(ann.ack(&message).await, "not handed out");
     let bob = connect(&setup.east, "foreign-bob").await;
-    assert_refused(bob.ack(&message).await, "not handed out");
     assert_eq!(receive_text(&bob).await, "for bob");
 }
 
@@ -103,6 +106,7 @@ pub(super) async fn check_device_limit(setup: &Setup) {
 }
 
 pub(super) async fn check_full_mailbox(setup: &Setup) {
+    let _phone = setup.east.connect(("full-bob", 1), SystemTime::now()).await.unwrap();
     let laptop = setup.west.connect(("full-bob", 2), SystemTime::now()).await.unwrap();
     let send = |id| setup.back_end().send((SYSTEM_USER, 1), id, ("full-bob", 2), "");
     assert!(join_all((0..10_000).map(send)).await.iter().all(Result::is_ok));

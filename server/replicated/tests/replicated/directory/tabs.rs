@@ -94,7 +94,7 @@ pub(super) async fn check_oldest_tab_makes_room(setup: &Setup) {
     assert!(matches!(refused, Err(DirectoryError::TooManyDevices { .. })));
 }
 
-pub(super) async fn check_tabs_leave_nothing_behind(setup: &Setup) {
+pub(super) async fn check_ended_tabs_are_not_listed(setup: &Setup) {
     notify(setup, 1, "left-bob", "waits").await;
     open_tab(&setup.east, "left-bob").await.close().await.unwrap();
     drop(open_tab(&setup.east, "left-bob").await);
