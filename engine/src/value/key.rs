@@ -56,7 +56,8 @@ impl ValueLimitError {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum KeyRouting {
-    /// For clusters that had several shards or cells before [`FORMAT_HASH_TAGS`](crate::format::replayed::FORMAT_HASH_TAGS).
+    /// For clusters that had several shards or cells before
+    /// [`FORMAT_HASH_TAGS`](crate::format::replayed::FORMAT_HASH_TAGS).
     #[default]
     WholeKey,
     /// The bytes between the first `{` and the next `}`, if there are any, as in Redis Cluster.
