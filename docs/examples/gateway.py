@@ -139,7 +139,7 @@ class Gateway:
             await asyncio.sleep(0.1)
 
     def release_stale(self, session: Any) -> None:
-        """Before store format 10, a late claim can get a session for a closed connection."""
+        """A claim that could not be cancelled can get a session for a closed connection."""
         item = {"device": session.device, "epoch": session.epoch}
         release = asyncio.create_task(self.write("Session", "Release", item))
         self.releases.add(release)
@@ -217,7 +217,6 @@ class Connection:
     async def cancel_claim(self) -> None:
         """An earlier attempt may still arrive, and would end the device's next connection."""
         item = {"device": self.device, "connection_id": self.id}
-        # A cluster refuses the call until it has store format 10.
         with suppress(grpc.RpcError):
             await self.gateway.write("Claim", "Cancel", item, **self.gateway.me)
 
@@ -229,7 +228,7 @@ class Connection:
         if "ack" in frame:
             ack = {**self.session, "up_to_seq": int(frame["ack"])}
             if ack["up_to_seq"] > self.delivered_seq:
-                raise ValueError("the device acknowledges a message that it has not got")
+                return  # The device may owe this from before a reconnect. It gets the message again.
             result = await self.gateway.write("Mailbox", "Ack", ack)
             if enum_name(result, "status") != "OK":
                 self.close("RELEASED")

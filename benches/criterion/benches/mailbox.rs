@@ -1,11 +1,15 @@
 //! Measures the life cycle of messages in a mailbox, with a single caller: 64 messages of 256 bytes
-//! are enqueued with one sync, fetched with their bodies, and acknowledged with another sync.
+//! are sent concurrently, read with their bodies, and acknowledged with one call.
+
+use std::time::SystemTime;
 
 use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, Criterion, Throughput, criterion_group, criterion_main};
+use futures::executor::block_on;
+use futures::future::try_join_all;
 use switchboard_benches::peers::embedded_queues::{NewMessage, PEER_QUEUES, PeerQueue};
-use switchboard_benches::workload::{BODY_BYTES, device, message, user};
-use switchboard_engine::{Options, Store};
+use switchboard_benches::workload::{BODY_BYTES, device, send_messages, user};
+use switchboard_engine::{Directory, Options, Store};
 
 #[global_allocator]
 static ALLOCATOR: switchboard_allocator::Allocator = switchboard_allocator::Allocator;
@@ -15,17 +19,22 @@ const USERS: u64 = 10_000;
 
 fn bench_store(group: &mut BenchmarkGroup<'_, WallTime>) {
     let dir = tempfile::tempdir().expect("a directory");
-    let store = Store::open(dir.path(), Options::default()).expect("a store");
+    let directory = Directory::from(Store::open(dir.path(), Options::default()).expect("a store"));
+    let gateway = block_on(directory.gateway("edge")).expect("a gateway");
+    let logins = (0..USERS).map(|n| gateway.connect(device(n), SystemTime::now()));
+    let connections = block_on(try_join_all(logins)).expect("connect");
     let mut iteration = 0;
     group.bench_function("switchboard", |bencher| {
         bencher.iter(|| {
             let first = iteration * MESSAGES;
             let to = iteration % USERS;
-            let batch: Vec<_> = (first..first + MESSAGES).map(|n| message(n, to)).collect();
-            store.enqueue(&batch).expect("enqueue");
-            let page = store.fetch(&device(to), 0, MESSAGES as usize).expect("fetch");
-            assert_eq!(page.messages.len() as u64, MESSAGES);
-            store.ack(&device(to), page.tail).expect("ack");
+            send_messages(&directory, first..first + MESSAGES, |_| to).expect("send");
+            let connection = &connections[to as usize];
+            let mut last_seq = 0;
+            for _ in 0..MESSAGES {
+                last_seq = block_on(connection.next()).expect("next").expect("a message").seq();
+            }
+            block_on(connection.ack_up_to(last_seq)).expect("ack");
             iteration += 1;
         });
     });

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, Criterion, Throughput, criterion_group, criterion_main};
 use switchboard_benches::peers::embedded_queues::{NewMessage, PEER_QUEUES, PeerQueue};
-use switchboard_benches::workload::{BODY_BYTES, device, message, user};
-use switchboard_engine::{Options, Store};
+use switchboard_benches::workload::{BODY_BYTES, device, send_messages, user};
+use switchboard_engine::{Directory, Options, Store};
 
 #[global_allocator]
 static ALLOCATOR: switchboard_allocator::Allocator = switchboard_allocator::Allocator;
@@ -18,15 +18,14 @@ const USERS: u64 = 10_000;
 const BATCH_MESSAGES: u64 = 500;
 
 fn bench_store(group: &mut BenchmarkGroup<'_, WallTime>, dir: &Path) {
-    let store = Store::open(dir, Options::default()).expect("a store");
+    let directory = Directory::from(Store::open(dir, Options::default()).expect("a store"));
     for first in (0..MESSAGES).step_by(BATCH_MESSAGES as usize) {
-        let batch = (first..first + BATCH_MESSAGES).map(|n| message(n, n % USERS));
-        store.enqueue(&batch.collect::<Vec<_>>()).expect("enqueue");
+        send_messages(&directory, first..first + BATCH_MESSAGES, |n| n % USERS).expect("send");
     }
-    drop(store);
+    drop(directory);
     bench_open(group, "switchboard", || {
         let store = Store::open(dir, Options::default()).expect("open again");
-        assert_eq!(store.fetch(&device(0), 0, 100).expect("fetch").messages.len(), 10);
+        assert_eq!(store.directory().peek(device(0), 0).expect("peek").len(), 10);
         store
     });
 }

@@ -46,7 +46,7 @@ use crate::{
 };
 
 pub(crate) use self::blocks::measure_read_buffer;
-pub(crate) use reader::{MappedBodyFile, find_damage};
+pub(crate) use reader::{BlockInMemory, MappedBodyFile, find_damage};
 pub(crate) use writer::BodyFileWriter;
 
 pub(crate) const SUFFIX: &str = ".old";

@@ -1,6 +1,7 @@
 //! The embedded store: durable replies, group commit, restarts, checkpoints, crashes, limits.
 
 mod accidents;
+mod ack_batches;
 mod calls;
 mod clocks;
 mod directory;

@@ -17,9 +17,32 @@ pub(crate) struct SendLine {
     pub(crate) memory: OwnedSemaphorePermit,
 }
 
-pub(crate) struct QueuedAck {
-    pub(crate) target: AckTarget,
-    pub(crate) request: Option<u64>,
+pub(crate) enum QueuedAck {
+    Removal {
+        target: AckTarget,
+        request: Option<u64>,
+    },
+    /// Removes nothing. Its answer still waits for the earlier removals, which may include its message.
+    Surplus {
+        request: u64,
+        _memory: OwnedSemaphorePermit,
+    },
+}
+
+impl QueuedAck {
+    pub(crate) fn target(&self) -> Option<AckTarget> {
+        match self {
+            Self::Removal { target, .. } => Some(*target),
+            Self::Surplus { .. } => None,
+        }
+    }
+
+    pub(crate) fn request(&self) -> Option<u64> {
+        match self {
+            Self::Removal { request, .. } => *request,
+            Self::Surplus { request, .. } => Some(*request),
+        }
+    }
 }
 
 /// An empty queue keeps no buffer, because most connections are idle.
@@ -28,7 +51,8 @@ pub(crate) struct ConnectionQueues {
     /// Bounded by the memory of all unfinished lines.
     sends: VecDeque<SendLine>,
     handed_out: DeliveryWindow,
-    /// At most three windows: fetches pause at one, while two more may be handed out or discarded.
+    /// At most three windows of removals: fetches pause at one, while two more may be handed out or
+    /// discarded. The memory of all unfinished lines bounds the surplus ones.
     acks: Vec<QueuedAck>,
     /// True after `close`. Earlier lines are still served, and later ones are ignored.
     is_closing: bool,
@@ -41,16 +65,21 @@ impl ConnectionQueues {
         }
     }
 
+    /// A seq outside the window is no error: after a reconnect, a device may still owe its ack.
     pub(crate) fn add_ack(
         &mut self,
         target: AckTarget,
         request: Option<u64>,
-    ) -> Result<(), String> {
-        if !self.is_closing {
-            self.handed_out.acknowledge(target)?;
-            self.acks.push(QueuedAck { target, request });
+        memory: OwnedSemaphorePermit,
+    ) {
+        if self.is_closing {
+            return;
         }
-        Ok(())
+        if self.handed_out.acknowledge(target) {
+            self.acks.push(QueuedAck::Removal { target, request });
+        } else if let Some(request) = request {
+            self.acks.push(QueuedAck::Surplus { request, _memory: memory });
+        }
     }
 
     pub(crate) fn close(&mut self) {
@@ -67,7 +96,7 @@ impl ConnectionQueues {
 
     /// Acknowledges a message that the gateway does not want.
     pub(crate) fn discard(&mut self, seq: u64) {
-        self.acks.push(QueuedAck { target: AckTarget::Seq(seq), request: None });
+        self.acks.push(QueuedAck::Removal { target: AckTarget::Seq(seq), request: None });
     }
 
     /// How many messages may be handed out now.

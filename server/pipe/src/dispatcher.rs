@@ -144,7 +144,7 @@ impl LineDispatcher {
             }
             PipeCommand::Ack { connection, target, request } => {
                 if let Some(queues) = self.find_connection(connection)? {
-                    queues.update(|queues| queues.add_ack(target, request))?;
+                    queues.update(|queues| queues.add_ack(target, request, memory));
                 }
             }
             PipeCommand::Close { connection } => {

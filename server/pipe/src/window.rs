@@ -25,13 +25,10 @@ impl DeliveryWindow {
         self.seqs.push_back(seq);
     }
 
-    pub(crate) fn acknowledge(&mut self, target: AckTarget) -> Result<(), String> {
+    /// Returns false, and changes nothing, unless the target's seq is in the window.
+    pub(crate) fn acknowledge(&mut self, target: AckTarget) -> bool {
         let (AckTarget::Seq(seq) | AckTarget::UpTo(seq)) = target;
-        let Ok(index) = self.seqs.binary_search(&seq) else {
-            return Err(format!(
-                "the message {seq} was not handed out by this connection, or is acknowledged already"
-            ));
-        };
+        let Ok(index) = self.seqs.binary_search(&seq) else { return false };
         match target {
             AckTarget::Seq(_) => drop(self.seqs.remove(index)),
             AckTarget::UpTo(_) => drop(self.seqs.drain(..=index)),
@@ -39,6 +36,6 @@ impl DeliveryWindow {
         if self.seqs.is_empty() {
             self.seqs = VecDeque::new();
         }
-        Ok(())
+        true
     }
 }

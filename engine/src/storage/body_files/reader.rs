@@ -58,6 +58,13 @@ impl Drop for RemovedFile {
 #[derive(Default)]
 pub(super) struct LastBlock(Mutex<Option<((u32, usize), Bytes)>>);
 
+/// The block that one read has just found in memory. Its other records need no further system call.
+#[derive(Default)]
+pub(crate) struct BlockInMemory {
+    file: u32,
+    plain: Range<usize>,
+}
+
 impl MappedBodyFile {
     pub(super) fn new(number: u32, map: FileMap, group: GroupId) -> Result<Self, BodyReadError> {
         let header = map.read(0..HEADER_BYTES).map_err(BodyReadError::Io)?;
@@ -105,14 +112,22 @@ impl MappedBodyFile {
     }
 
     /// True if [`Self::read_record`] will not wait for the disk.
-    pub(crate) fn is_in_memory(&self, offset: u32, len: usize) -> bool {
-        let range = |start: usize| start..start.saturating_add(len);
-        let stored = match self.index.as_ref().map(|index| index.find(offset)) {
-            None => range(offset as usize),
-            Some(None) => return false,
-            Some(Some(block)) => block.stored,
+    pub(crate) fn is_in_memory(&self, offset: u32, len: usize, known: &mut BlockInMemory) -> bool {
+        let start = offset as usize;
+        if known.file == self.number && known.plain.contains(&start) {
+            return true;
+        }
+        let Some(index) = &self.index else {
+            return self.map.is_in_memory(start..start.saturating_add(len));
         };
-        self.map.is_in_memory(stored)
+        let Some(block) = index.find(offset) else { return false };
+        if !self.map.is_in_memory(block.stored) {
+            return false;
+        }
+        let plain_start = start - block.record_start;
+        let plain = plain_start..plain_start + block.plain_len;
+        *known = BlockInMemory { file: self.number, plain };
+        true
     }
 
     fn read(&self, range: Range<usize>) -> Result<Bytes, BodyReadError> {

@@ -16,7 +16,7 @@ use crate::{
     value::ValueKey,
 };
 
-pub(super) type CallResult = Result<Vec<Reply>, StoreError>;
+pub(in crate::store) type CallResult = Result<Vec<Reply>, StoreError>;
 
 /// Ready when a write is finished. Any number of calls can wait for it.
 type WriteEnd = Shared<BoxFuture<'static, ()>>;

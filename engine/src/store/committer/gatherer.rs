@@ -28,11 +28,17 @@ impl CallGatherer {
         self.clock.monotonic()
     }
 
-    /// Notes a commit of `calls`, before they get their replies.
-    pub(super) fn note_commit(&mut self, began_at: Duration, calls: usize, waiting: usize) {
+    /// Notes a commit of `calls`, before their `callers` get the replies.
+    pub(super) fn note_commit(
+        &mut self,
+        began_at: Duration,
+        calls: usize,
+        callers: usize,
+        waiting: usize,
+    ) {
         let ended_at = self.now();
         let duration = ended_at.saturating_sub(began_at);
-        let commit = FinishedCommit { calls, commands: calls, duration, waiting };
+        let commit = FinishedCommit { calls, commands: callers, duration, waiting };
         self.planned = self.rule.plan(commit).map(|wait| (wait, ended_at));
     }
 
@@ -67,7 +73,7 @@ mod tests {
         while gatherer.planned.is_none() {
             let began_at = gatherer.now();
             clock.advance(Duration::from_millis(3));
-            gatherer.note_commit(began_at, 1, 1);
+            gatherer.note_commit(began_at, 1, 1, 1);
         }
         gatherer
     }

@@ -20,12 +20,20 @@ pub(super) struct QueuedCall {
     pub(super) needs_space: bool,
     /// `None` for the call of the thread that commits.
     pub(super) caller: Option<oneshot::Sender<CallResult>>,
+    /// For a batch, the number of its callers beyond the first.
+    pub(super) further_callers: usize,
 }
 
 impl QueuedCall {
     pub(super) fn new(commands: Vec<Command>) -> Self {
         let replies = Vec::with_capacity(commands.len());
-        Self { commands: commands.into_iter(), replies, needs_space: false, caller: None }
+        Self {
+            commands: commands.into_iter(),
+            replies,
+            needs_space: false,
+            caller: None,
+            further_callers: 0,
+        }
     }
 
     /// Fails if any command is invalid. No entry would take that command.

@@ -1,6 +1,6 @@
 //! Remembers which seqs a connection has handed out, so that no other seq can acknowledge its messages.
 
-use std::{collections::VecDeque, ops::RangeInclusive};
+use std::collections::VecDeque;
 
 /// A connection that never acknowledges forgets its oldest seqs beyond this number.
 const OPEN_SEQS_MAX: usize = 65_536;
@@ -9,8 +9,6 @@ const OPEN_SEQS_MAX: usize = 65_536;
 pub(super) struct HandedOutSeqs {
     /// Ascending. The first one is not acknowledged.
     open: VecDeque<OpenSeq>,
-    /// From the first seq that was handed out, to the last one before `open`.
-    closed: Option<RangeInclusive<u64>>,
 }
 
 #[derive(Debug)]
@@ -31,11 +29,6 @@ impl HandedOutSeqs {
         self.find(seq).is_some()
     }
 
-    /// True if an acknowledgement up to `seq` has nothing left to remove.
-    pub(super) fn is_closed(&self, seq: u64) -> bool {
-        self.closed.as_ref().is_some_and(|closed| closed.contains(&seq))
-    }
-
     pub(super) fn note_ack(&mut self, seq: u64) {
         if let Some(index) = self.find(seq) {
             self.open[index].is_acknowledged = true;
@@ -44,10 +37,7 @@ impl HandedOutSeqs {
     }
 
     pub(super) fn note_ack_up_to(&mut self, seq: u64) {
-        while let Some(last) = self.open.pop_front_if(|it| it.is_acknowledged || it.seq <= seq) {
-            let first_seq = self.closed.as_ref().map_or(last.seq, |closed| *closed.start());
-            self.closed = Some(first_seq..=last.seq);
-        }
+        while self.open.pop_front_if(|open| open.is_acknowledged || open.seq <= seq).is_some() {}
         if self.open.is_empty() {
             // An idle connection keeps no buffer.
             self.open = VecDeque::new();

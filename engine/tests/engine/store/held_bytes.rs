@@ -2,7 +2,7 @@
 
 use std::{fs, io::Write, path::Path};
 
-use switchboard_engine::{DeviceId, Options, Store};
+use switchboard_engine::{DeviceId, Options, Store, internal::StoreCommands as _};
 
 use super::{message, noise};
 

@@ -21,7 +21,7 @@ use super::{
 };
 
 /// `scripts/released-data` makes the archive of a release.
-const RELEASES: [&str; 2] = ["0.3", "0.8"];
+const RELEASES: [&str; 3] = ["0.3", "0.7", "0.8"];
 /// In `mapped-killed`, only the mapped tail has the writes after the checkpoint.
 const DIRS: [&str; 4] = ["synced-closed", "synced-killed", "mapped-closed", "mapped-killed"];
 /// Each has the same writes and a message. A checkpoint was taken between them.
@@ -57,7 +57,7 @@ fn check_store_opens_whole(dir: &Path, durability: Durability) {
     check_contents(&Store::open_read_only(dir, options.clone()).unwrap());
     let store = Store::open_with(dir, options.clone(), durability).unwrap();
     check_contents(&store);
-    assert!(store.directory().locate("carol").unwrap().is_empty(), "her tab has ended");
+    assert!(store.directory().locate("carol").unwrap().is_empty(), "her session has ended");
     assert_eq!(store_format(&store), FORMAT_OLDEST_SERVED);
     let old = store.values().in_namespace("log").get("count").unwrap().unwrap();
     assert!(store.put("new", "v", None).unwrap() > old.version());

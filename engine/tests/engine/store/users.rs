@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, io::Cursor};
 
 use bytes::Bytes;
-use switchboard_engine::{DeviceId, Options, Store, UserCursor};
+use switchboard_engine::{DeviceId, Options, Store, UserCursor, internal::StoreCommands as _};
 
 use super::{
     calls::open_mapped,

@@ -65,7 +65,10 @@ async fn relay(socket: &mut WebSocket, connection: &Connection) -> Result<()> {
                     write(socket, send(connection, &frame).await?).await?;
                     continue;
                 };
-                connection.ack(&unconfirmed.remove(seq).ok_or("unknown `ack`")?).await?;
+                // After a reconnect, a device may acknowledge a message twice.
+                if let Some(message) = unconfirmed.remove(seq) {
+                    connection.ack(&message).await?;
+                }
             }
         }
     }

@@ -1,15 +1,18 @@
 //! Writes the stores that `released.rs` opens. `scripts/released-data` compiles this file as an example
-//! of a release, so it uses the names of that release.
+//! of a release, so it uses the names of that release. It sets `release` to its version.
 
-use std::{
-    path::Path,
-    sync::Arc,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::{path::Path, sync::Arc, time::Duration};
 
-use switchboard_engine::{
-    DeviceId, Durability, Enqueue, ManualClock, MessageKind, Options, Store,
-};
+use switchboard_engine::{DeviceId, Durability, ManualClock, MessageKind, Options, Store};
+
+cfg_select! {
+    any(release = "0.5.0", release = "0.6.0", release = "0.7.0", release = "0.8.0") => {
+        use switchboard_engine::Enqueue;
+    }
+    _ => {
+        use switchboard_engine::internal::{Enqueue, StoreCommands as _};
+    }
+}
 
 const START_MS: u64 = 1_700_000_000_000;
 
@@ -38,6 +41,19 @@ fn write_contents(store: &Store, namespace: &'static str, message_id: u8) -> Res
     Ok(())
 }
 
+#[cfg(not(release = "0.5.0"))]
+fn leave_connection_open(store: &Store) -> Result<(), AnyError> {
+    let gateway = store.directory().gateway("edge")?;
+    let issued_at = std::time::UNIX_EPOCH + Duration::from_millis(START_MS);
+    // A tab raises the store to its newest format.
+    let connection = cfg_select! {
+        any(release = "0.6.0", release = "0.7.0") => gateway.connect(("carol", 1), issued_at)?,
+        _ => gateway.connect_shared("carol", issued_at)?,
+    };
+    std::mem::forget((connection, gateway));
+    Ok(())
+}
+
 fn main() -> Result<(), AnyError> {
     let root = std::env::args().nth(1).ok_or("name a directory")?;
     for (name, durability) in [("synced", Durability::Synced), ("mapped", Durability::Mapped)] {
@@ -49,11 +65,8 @@ fn main() -> Result<(), AnyError> {
             write_contents(&store, "checkpoint", 1)?;
             store.checkpoint()?;
             write_contents(&store, "log", 2)?;
-            // A tab raises the store to its newest format.
-            let gateway = store.directory().gateway("edge")?;
-            let issued_at = UNIX_EPOCH + Duration::from_millis(START_MS);
-            std::mem::forget(gateway.connect_shared("carol", issued_at)?);
-            std::mem::forget(gateway);
+            #[cfg(not(release = "0.5.0"))]
+            leave_connection_open(&store)?;
             if end == "closed" {
                 store.close()?;
             } else {

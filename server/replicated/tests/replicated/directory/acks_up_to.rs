@@ -1,7 +1,5 @@
 //! Acknowledging all messages up to a seq, as Server-Sent Events do.
 
-use switchboard_replicated::DirectoryError;
-
 use super::{
     Setup, connect, open_tab, receive, receive_text,
     tabs::{list_mailboxes, notify},
@@ -13,19 +11,39 @@ async fn notify_three_times(setup: &Setup, user: &str) {
     }
 }
 
-pub(super) async fn check_only_own_seqs_are_accepted(setup: &Setup) {
+pub(super) async fn check_only_own_seqs_remove_messages(setup: &Setup) {
     notify_three_times(setup, "up-bob").await;
     let bob = connect(&setup.east, "up-bob").await;
     let first = receive(&bob).await.seq();
     let second = receive(&bob).await.seq();
     for foreign in [0, first - 1, first + 1, second + 1, u64::MAX] {
-        let refused = bob.ack_up_to(foreign).await;
-        assert!(matches!(refused, Err(DirectoryError::NotHandedOut { .. })), "{foreign}");
+        bob.ack_up_to(foreign).await.unwrap();
+        assert_eq!(list_mailboxes(setup, "up-bob").await, [(1, 3)], "{foreign}");
     }
     for seq in [second, second, first] {
         bob.ack_up_to(seq).await.unwrap();
     }
     assert_eq!(list_mailboxes(setup, "up-bob").await, [(1, 1)]);
+}
+
+pub(super) async fn check_acks_that_are_owed_from_before_a_reconnect(setup: &Setup) {
+    notify_three_times(setup, "owed-bob").await;
+    let earlier = connect(&setup.east, "owed-bob").await;
+    receive(&earlier).await;
+    let owed = receive(&earlier).await;
+
+    let bob = connect(&setup.west, "owed-bob").await;
+    assert_eq!(receive_text(&bob).await, "1");
+    bob.ack(&owed).await.unwrap();
+    bob.ack_up_to(owed.seq()).await.unwrap();
+    assert_eq!(list_mailboxes(setup, "owed-bob").await, [(1, 3)]);
+
+    let again = receive(&bob).await;
+    for message in [&again, &again, &owed] {
+        bob.ack(message).await.unwrap();
+    }
+    assert_eq!(list_mailboxes(setup, "owed-bob").await, [(1, 2)]);
+    assert_eq!(receive_text(&bob).await, "3");
 }
 
 pub(super) async fn check_ack_at_connecting(setup: &Setup) {
