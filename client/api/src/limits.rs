@@ -69,11 +69,11 @@ pub const CHARGE_RECIPIENTS_MAX: usize = 512;
 pub const REPORT_BYTES_MAX: usize = 64 * 1024;
 /// Bytes of the reason in a report.
 pub const REPORT_REASON_BYTES_MAX: usize = 2_048;
-/// Maximum length of a value, and of the fields in one write. Before format 6, it is 512 KiB.
+/// Maximum length of a value, and of the fields in one write.
 pub const VALUE_BYTES_MAX: usize = 1_536 * 1024;
 /// Maximum length of the fields of a hash, a set or a sorted set.
 pub const FIELDS_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Maximum length of a value's key. Before format 7, it is 1 KiB.
+/// Maximum length of a value's key.
 pub const VALUE_KEY_BYTES_MAX: usize = 8 * 1024;
 /// Maximum length of the name of a namespace.
 pub const NAMESPACE_BYTES_MAX: usize = 64;
@@ -158,6 +158,8 @@ pub const ENVELOPE_BYTES_MAX: usize = 1024;
 // The largest body fits into a device frame, a request and a page.
 /// Maximum number of events in one `ReportConnectionsRequest`.
 pub const CONNECTION_EVENTS_PER_REPORT_MAX: usize = 1_000;
+/// Maximum number of devices in one `WakeUpRequest`.
+pub const WAKE_UPS_PER_REPORT_MAX: usize = 4_096;
 
 const _: () = assert!(BODY_BYTES_MAX + ENVELOPE_BYTES_MAX <= DEVICE_FRAME_BYTES_MAX);
 const _: () = assert!(DEVICE_FRAME_BYTES_MAX <= REQUEST_BYTES_MAX);
@@ -251,6 +253,7 @@ mod tests {
             seq: POSITION_MAX,
             prev_seq: POSITION_MAX,
             status,
+            is_tab: true,
         };
         let result = enqueue_response::Result {
             status,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::thread;
+use std::time::Instant;
 
 use anyhow::{Result, bail};
 use futures::future::BoxFuture;
@@ -19,6 +20,7 @@ use tokio::task::JoinHandle;
 use crate::disk::NodeDisk;
 use crate::host::{Host, Port};
 use crate::kernel::with_kernel;
+use crate::webhook::WakeUpWebhook;
 
 /// The nodes that found the cluster, and whose addresses clients are given.
 pub(crate) const FOUNDERS: [Host; 3] = [Host::Node(1), Host::Node(2), Host::Node(3)];
@@ -35,6 +37,8 @@ pub(crate) struct Cluster {
     processes: Mutex<BTreeMap<Host, ServerProcess>>,
     /// Has every node that was ever started.
     disks: Mutex<BTreeMap<Host, NodeDisk>>,
+    /// When a fault last took a process.
+    last_stop_at: Mutex<Option<Instant>>,
 }
 
 /// Dropping this value leaves the process as it is.
@@ -55,8 +59,13 @@ impl ServerProcess {
 impl Cluster {
     /// Starts the founders, which create the cluster by themselves, and the chats and gateways.
     pub(crate) fn start(first_shards: u32, journal: Arc<SeedJournal>) -> Self {
-        let cluster =
-            Self { first_shards, journal, processes: Mutex::default(), disks: Mutex::default() };
+        let cluster = Self {
+            first_shards,
+            journal,
+            processes: Mutex::default(),
+            disks: Mutex::default(),
+            last_stop_at: Mutex::default(),
+        };
         for host in FOUNDERS.into_iter().chain(Host::CHATS).chain(Host::GATEWAYS) {
             cluster.start_server(host);
         }
@@ -73,7 +82,13 @@ impl Cluster {
 
     /// Returns `None` if another fault has taken the process. The taker has to start a new one.
     pub(crate) fn take_process(&self, host: Host) -> Option<ServerProcess> {
+        *self.last_stop_at.lock() = Some(Instant::now());
         self.processes.lock().remove(&host)
+    }
+
+    /// True if a server was stopped or killed since that time.
+    pub(crate) fn has_stopped_server(&self, since: Instant) -> bool {
+        self.last_stop_at.lock().is_some_and(|stopped_at| stopped_at >= since)
     }
 
     pub(crate) fn start_server(&self, host: Host) {
@@ -149,6 +164,7 @@ async fn run_chat(host: Host, stopped: impl Future<Output = ()>) -> Result<()> {
         name: Some(host.to_string()),
         listen: host.address(Port::Grpc),
         http: host.address(Port::Http),
+        push: WakeUpWebhook::configure_chat(),
         ..ChatConfig::default()
     };
     let server = switchboard_chat::start(config).await?;

@@ -49,6 +49,10 @@ const START_UPTIME: Nanos = 100_000 * SECOND;
 /// What the wall clocks show at the start, in Unix time.
 const START_DATE: Nanos = 1_800_000_000 * SECOND;
 
+/// The only real file that a host can open. A chat process reads the secret of its webhook from it.
+pub(crate) const WEBHOOK_SECRET_FILE: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/webhook-secret.txt");
+
 /// An error number of libc.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Errno(c_int);

@@ -29,6 +29,7 @@ mod runner;
 mod seed_run;
 mod stories;
 mod timeline;
+mod webhook;
 mod world;
 
 pub use runner::run;

@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 use crate::cluster::{Cluster, connect_client, start_runtime};
 use crate::host::Host;
 use crate::timeline::Timeline;
+use crate::webhook::WakeUpWebhook;
 
 /// The seeds take turns with these. With one shard, each fault of its leader hits every call.
 const FIRST_SHARDS: [u32; 2] = [1, 2];
@@ -27,6 +28,7 @@ pub(crate) struct World {
     pub(crate) journal: Arc<SeedJournal>,
     pub(crate) timeline: Timeline,
     pub(crate) cluster: Cluster,
+    pub(crate) webhook: WakeUpWebhook,
     /// A client on [`Host::Outside`].
     pub(crate) operator: Client,
     pub(crate) apps: Vec<App>,
@@ -75,6 +77,7 @@ impl World {
             journal,
             timeline: Timeline::new(),
             cluster,
+            webhook: WakeUpWebhook::start().await?,
             operator,
             apps,
             outside: Handle::current(),

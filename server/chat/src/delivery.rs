@@ -26,7 +26,6 @@ use self::{
     push::{ItemsByGateway, TargetGateway, add_pushes},
     push_sender::{PushMetrics, PushSender},
 };
-use crate::notifier::Notifier;
 
 /// Maximum number of gateway incarnations for which pushes are queued.
 const GATEWAYS_MAX: usize = 8_192;
@@ -44,18 +43,15 @@ pub(crate) struct PushDispatcher {
     credentials: Credentials,
     local: InProcessNetwork,
     metrics: Arc<PushMetrics>,
-    notifier: Option<Arc<Notifier>>,
     tasks: BackgroundTasks,
 }
 
 impl PushDispatcher {
-    /// Starts a dispatcher that runs until `tasks` are stopped. `notifier` wakes up devices
-    /// that turn out not to be connected.
+    /// Starts a dispatcher that runs until `tasks` are stopped.
     pub(crate) fn start(
         gateways: GatewayWatch,
         credentials: Credentials,
         local: InProcessNetwork,
-        notifier: Option<Arc<Notifier>>,
         tasks: BackgroundTasks,
     ) -> Arc<Self> {
         let dispatcher = Arc::new(Self {
@@ -64,7 +60,6 @@ impl PushDispatcher {
             credentials,
             local,
             metrics: Arc::new(PushMetrics::new()),
-            notifier,
             tasks,
         });
         dispatcher.tasks.start("gateways", dispatcher.clone(), Self::watch_gateways);
@@ -145,7 +140,7 @@ impl PushDispatcher {
         if senders.len() >= GATEWAYS_MAX || self.tasks.stop_token().is_cancelled() {
             return None;
         }
-        let sender = Arc::new(PushSender::new(self.metrics.clone(), self.notifier.clone()));
+        let sender = Arc::new(PushSender::new(self.metrics.clone()));
         senders.insert(gateway, sender.clone());
         drop(senders);
         let event_loop = event_loops::pick();

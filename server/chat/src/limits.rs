@@ -57,12 +57,6 @@ pub(crate) const DELIVER_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum number of unanswered `DeliverRequest`s of one gateway. At the limit, pushes wait.
 pub(crate) const DELIVER_REQUESTS_IN_FLIGHT_MAX: usize = 32;
 
-/// Delay of the wake-up for a device that disconnected before it got a message. The wake-up is
-/// skipped if the device reconnects in this time. A phone that only changes its network needs no
-/// wake-up.
-pub(crate) const RECONNECT_GRACE: Duration = Duration::from_secs(2);
-/// The maximum number of devices that are remembered for one gateway.
-pub(crate) const PUSHED_DEVICES_MAX: usize = GATEWAY_PUSHES_MAX;
 /// Maximum number of devices whose push tokens are looked up in one request.
 pub(crate) const LOOKUP_DEVICES_MAX: usize = 256;
 /// Maximum number of wake-ups that wait for the webhook or for one push service. Further wake-ups

@@ -165,13 +165,14 @@ impl ConnectionTask {
         if applies_acks {
             let _ = timeout(FINAL_ACKS_TIMEOUT, poll_fn(|cx| self.poll_final_acks(cx))).await;
         }
-        let has_missed_messages =
-            applies_acks && self.state.active().is_some_and(|it| it.has_missed_messages());
         // At shutdown, no release is needed: ending the incarnation ends all its sessions with one
         // write.
-        if has_missed_messages || (releases && !self.gateway().drain.is_shutting_down()) {
-            self.registration.release(has_missed_messages);
-        } else if applies_acks && !self.gateway().drain.is_shutting_down() {
+        if self.gateway().drain.is_shutting_down() {
+            return;
+        }
+        if releases {
+            self.registration.release();
+        } else if applies_acks {
             self.registration.release_later();
         }
     }

@@ -131,8 +131,8 @@ impl GatewayMetrics {
         }
     }
 
-    /// Counts dropped items. `kind` is `receipt`, `release`, `notice`, `report` (of a device that
-    /// has missed messages) or `event` (of a device that has connected or disconnected).
+    /// Counts dropped items. `kind` is `receipt`, `release`, `notice` or `event` (of a device that
+    /// waits for keys).
     pub(crate) fn count_dropped(kind: &'static str, count: usize) {
         counter!("switchboard_gateway_dropped_total", "kind" => kind).increment(count as u64);
     }

@@ -20,7 +20,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use parking_lot::RwLock;
 use switchboard_api::{
     device::v1::Send,
-    v1::{ConnectionChange, ConnectionRef, DeviceRef, GatewayInfo, register_request::Kind},
+    v1::{ConnectionChange, ConnectionRef, GatewayInfo, register_request::Kind},
 };
 use switchboard_process::{event_loops, tasks::BackgroundTasks};
 use switchboard_sdk::{Client, Lane};
@@ -130,14 +130,7 @@ impl ChatStreams {
         }
     }
 
-    /// Tells a chat process which devices have disconnected before they got their messages. The
-    /// chat process wakes them up unless they connect again. Empties `devices`, or returns false if
-    /// no chat process can take the report now.
-    pub(crate) fn report_missed_messages(&self, devices: &mut Vec<DeviceRef>) -> bool {
-        self.pick(rand::random()).is_some_and(|stream| stream.report_missed_messages(devices))
-    }
-
-    /// Whether a chat process has asked for reports of connects and disconnects.
+    /// Whether a chat process has asked for reports of waits for keys.
     pub(crate) fn wants_connection_reports(&self) -> bool {
         self.streams.read().iter().any(|stream| stream.wants_connection_reports())
     }

@@ -7,8 +7,7 @@
 //! - `signal_relay`: passes signals to the connections of their recipients.
 //! - `receipt_relay`: hands direct receipts and their answers to connections.
 //! - `peer_gateway`: sends notices and signals to another gateway.
-//! - `reports`: tells chats which devices have connected, and which have disconnected before they
-//!   got their messages.
+//! - `reports`: tells chats which devices wait for keys.
 //! - `reconciliation`: finds messages whose push was lost.
 //! - `drain_service`: moves all devices to other gateways on an operator's request (gRPC).
 //! - `drain_state`: whether devices may log in.

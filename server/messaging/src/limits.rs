@@ -5,7 +5,7 @@ use std::time::Duration;
 use switchboard_api::limits;
 pub(crate) use switchboard_node::limits::{
     FORWARD_TIMEOUT, PEER_CONNECT_TIMEOUT, PEER_PING_INTERVAL, PEER_PING_TIMEOUT,
-    RULES_CHECK_INTERVAL, STREAM_RESPONSES_MAX, WATCH_CHECK_INTERVAL,
+    STREAM_RESPONSES_MAX, WATCH_CHECK_INTERVAL,
 };
 
 // Devices that their own users have removed in the last 30 days
@@ -32,6 +32,14 @@ pub const STREAM_ITEMS_MAX: usize = 4 * limits::ITEMS_PER_BATCH_MAX;
 
 /// Events of one replica that wait for the webhook. Then the oldest are dropped.
 pub(crate) const CONNECTION_EVENTS_MAX: usize = 64 * 1024;
+
+// Wake-ups
+
+/// A device whose session has ended is woken only after this time. A phone that only changes its
+/// network needs no wake-up.
+pub(crate) const RECONNECT_GRACE: Duration = Duration::from_secs(2);
+/// Wake-ups of one replica that wait for a chat process. Then the oldest are dropped.
+pub(crate) const WAKE_UPS_MAX: usize = 128 * 1024;
 
 // Leases and sessions
 

@@ -17,9 +17,10 @@ use crate::{
     limits::LOGINS_PER_CORE_PER_S,
     mailboxes::Mailboxes,
     sessions::{
-        claims::Sessions, connection_feed::ConnectionFeed, events::SessionEvents,
+        claims::Sessions, connection_events::ConnectionEventReports, events::SessionEvents,
         gateway_events::GatewayEvents, locate::Locator, notices::GatewayNotices,
-        revocations::Revocations, sweep::sweep_ended_sessions,
+        report_feed::ReportFeed, revocations::Revocations, sweep::SessionSweep,
+        wake_ups::WakeUpReports,
     },
 };
 
@@ -73,7 +74,8 @@ pub struct Messaging {
     pub revocations: Arc<Revocations>,
     pub(crate) session_events: Arc<SessionEvents>,
     pub(crate) gateway_events: Arc<GatewayEvents>,
-    pub(crate) connection_feed: Arc<ConnectionFeed>,
+    pub(crate) connection_events: Arc<ReportFeed<ConnectionEventReports>>,
+    pub(crate) wake_ups: Arc<ReportFeed<WakeUpReports>>,
     pub(crate) access: Arc<AccessLists>,
     pub(crate) keys: Arc<KeyDirectory>,
 }
@@ -88,13 +90,19 @@ impl Messaging {
         let revocations = Revocations::new(replicas, &notices);
         let access = AccessLists::new(replicas, &notices, options.default_policy);
         let chats = ChatProcesses::start(replicas, peers.credentials(), shutdown);
-        let connection_feed = ConnectionFeed::start(replicas, peers, &chats, shutdown);
+        let reports = ConnectionEventReports::new(&chats);
+        let connection_events = ReportFeed::start(reports, replicas, peers, &chats, shutdown);
+        let reports = WakeUpReports::new(replicas, &chats);
+        let wake_ups = ReportFeed::start(reports, replicas, peers, &chats, shutdown);
 
         let tasks = shutdown.background();
         tasks.essential().start("leases", leases.clone(), Leases::expire_leases);
-        let state = (replicas.clone(), connection_feed.clone());
-        tasks
-            .start("session_sweep", state, |(replicas, feed)| sweep_ended_sessions(replicas, feed));
+        let sweep = SessionSweep {
+            replicas: replicas.clone(),
+            connection_events: connection_events.clone(),
+            wake_ups: wake_ups.clone(),
+        };
+        tasks.start("session_sweep", sweep, SessionSweep::run);
         let close_sessions = Revocations::close_revoked_sessions;
         tasks.essential().start("revocations", revocations.clone(), close_sessions);
 
@@ -113,7 +121,8 @@ impl Messaging {
             gateway_events: GatewayEvents::new(replicas, watches, shutdown),
             keys: KeyDirectory::new(replicas, &notices, &revocations, &access),
             chats,
-            connection_feed,
+            connection_events,
+            wake_ups,
             leases,
             locator,
             revocations,

@@ -28,7 +28,7 @@ pub(super) fn device_options(user: &str, gateways: &[Host]) -> DeviceOptions {
     options
 }
 
-fn shuffle_gateways() -> [Host; 2] {
+pub(super) fn shuffle_gateways() -> [Host; 2] {
     let [first, second] = Host::GATEWAYS;
     if rand::random() { [first, second] } else { [second, first] }
 }

@@ -47,7 +47,8 @@ settings! {
         #[flag(value = "MS")]
         pub interval_ms: u64 = limits::PUSH_INTERVAL_MS,
         /// The maximum number of tracked devices. A device is tracked while it waits for a wake-up,
-        /// and for `interval_ms` after it. Further wake-ups are dropped and counted.
+        /// and for `interval_ms` after it. At the limit, the wake-ups of new messages are dropped and
+        /// counted. Those for ended sessions wait in the store.
         pub devices_max: usize = limits::PUSH_DEVICES,
         /// The maximum number of attempts for a request to the webhook; 1 to 20. After the last
         /// attempt, the devices are looked up again, and a new request is sent for the devices that

@@ -115,7 +115,7 @@ mod tests {
     }
 
     fn stored_for_device(device: u32, seq: u64, status: ItemStatus) -> Stored {
-        Stored { device, seq, prev_seq: seq - 1, status: status.into() }
+        Stored { device, seq, prev_seq: seq - 1, status: status.into(), is_tab: false }
     }
 
     fn enqueue_result(status: ItemStatus, stored: Vec<Stored>) -> enqueue_response::Result {

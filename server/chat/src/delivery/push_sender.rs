@@ -14,7 +14,7 @@ use metrics::{Counter, counter, describe_counter};
 use switchboard_api::{
     limits::GRPC_MESSAGE_BYTES_MAX,
     v1::{
-        DeliverRequest, DeliverResponse, DeviceRef, ItemStatus, RelayedItem, deliver_request::Push,
+        DeliverRequest, DeliverResponse, ItemStatus, RelayedItem, deliver_request::Push,
         delivery_service_client::DeliveryServiceClient,
     },
 };
@@ -22,15 +22,12 @@ use switchboard_transport::{
     Backoff, Credentials, InProcessNetwork, IncomingMessages, KeepAlive, LocalFunction,
     RequestSource, endpoint, for_each_response, open_stream,
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use tonic::{Status, transport::Channel};
 use tracing::{debug, warn};
 
-use super::{
-    push::begin_span,
-    push_queue::{PushQueue, device_to_wake_up},
-};
-use crate::{limits::DELIVER_REQUESTS_IN_FLIGHT_MAX, notifier::Notifier};
+use super::{push::begin_span, push_queue::PushQueue};
+use crate::limits::DELIVER_REQUESTS_IN_FLIGHT_MAX;
 
 /// The timeout for connecting to a gateway.
 const GATEWAY_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -48,23 +45,15 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 pub(super) struct PushSender {
     source: Arc<RequestSource<PushQueue>>,
     metrics: Arc<PushMetrics>,
-    /// Wakes up devices that turn out not to be connected. `None` if wake-ups are not configured.
-    notifier: Option<Arc<Notifier>>,
     is_open: AtomicBool,
     /// Set if the gateway runs in this process.
     local_gateway: OnceLock<LocalFunction<DeliverRequest, DeliverResponse>>,
 }
 
 impl PushSender {
-    pub(super) fn new(metrics: Arc<PushMetrics>, notifier: Option<Arc<Notifier>>) -> Self {
-        let source = RequestSource::new(PushQueue::new(notifier.is_some()));
-        Self {
-            source,
-            metrics,
-            notifier,
-            is_open: AtomicBool::new(false),
-            local_gateway: OnceLock::new(),
-        }
+    pub(super) fn new(metrics: Arc<PushMetrics>) -> Self {
+        let source = RequestSource::new(PushQueue::default());
+        Self { source, metrics, is_open: AtomicBool::new(false), local_gateway: OnceLock::new() }
     }
 
     /// Whether the stream to the gateway is open.
@@ -80,16 +69,15 @@ impl PushSender {
         let dropped = match self.local_gateway.get() {
             Some(deliver) => {
                 self.push_in_process(deliver, pushes);
-                Vec::new()
+                0
             }
             None => self.source.with_queue(|queue| queue.push_all(pushes)),
         };
         for (position, span) in spans {
-            span.end(if position < count - dropped.len() { "OK" } else { "DROPPED" });
+            span.end(if position < count - dropped { "OK" } else { "DROPPED" });
         }
-        if !dropped.is_empty() {
-            self.metrics.dropped.increment(dropped.len() as u64);
-            self.wake_up(dropped.iter().filter_map(device_to_wake_up).collect());
+        if dropped > 0 {
+            self.metrics.dropped.increment(dropped as u64);
         }
     }
 
@@ -98,15 +86,9 @@ impl PushSender {
         deliver: &LocalFunction<DeliverRequest, DeliverResponse>,
         pushes: Vec<Push>,
     ) {
-        let tracked = if self.notifier.is_some() { &pushes[..] } else { &[] };
-        let devices = Vec::from_iter(tracked.iter().map(device_to_wake_up));
         self.metrics.sent.increment(pushes.len() as u64);
         let response = deliver(DeliverRequest { pushes, ..DeliverRequest::default() });
-        if self.count_fenced(&response) > 0 {
-            let answered = devices.into_iter().zip(response.statuses());
-            let fenced = answered.filter(|(_, status)| *status == ItemStatus::Fenced);
-            self.wake_up(fenced.filter_map(|(device, _)| device).collect());
-        }
+        self.count_fenced(&response);
     }
 
     /// Queues direct receipts and their answers. Drops those that do not fit. Never blocks.
@@ -117,24 +99,15 @@ impl PushSender {
         }
     }
 
-    fn count_fenced(&self, response: &DeliverResponse) -> usize {
+    fn count_fenced(&self, response: &DeliverResponse) {
         let fenced = response.statuses().filter(|status| *status == ItemStatus::Fenced).count();
         self.metrics.fenced.increment(fenced as u64);
-        fenced
-    }
-
-    /// Wakes up devices that may have missed a message, unless they are connected.
-    fn wake_up(&self, devices: Vec<DeviceRef>) {
-        if let Some(notifier) = &self.notifier {
-            notifier.schedule_disconnected(devices);
-        }
     }
 
     /// Closes the queue. Queued pushes and all later pushes are dropped.
     pub(super) fn close(&self) {
-        let (dropped, devices) = self.source.end_stream(PushQueue::close);
+        let dropped = self.source.end_stream(PushQueue::close);
         self.metrics.dropped.increment(dropped as u64);
-        self.wake_up(devices);
     }
 
     /// Keeps a stream to `address` open. Does not return.
@@ -176,10 +149,10 @@ impl PushSender {
         }
     }
 
-    /// Gives up the pushes in flight, and wakes up their devices instead.
+    /// Gives up the pushes in flight.
     pub(super) fn end_stream(&self) {
         self.is_open.store(false, Ordering::Relaxed);
-        self.wake_up(self.source.end_stream(PushQueue::take_in_flight));
+        self.source.end_stream(PushQueue::forget_in_flight);
     }
 
     async fn open(
@@ -203,8 +176,7 @@ impl PushSender {
 
     fn receive(&self, response: &DeliverResponse) {
         self.count_fenced(response);
-        let now = Instant::now();
-        self.wake_up(self.source.with_queue(|queue| queue.complete(response, now)));
+        self.source.with_queue(|queue| queue.complete(response.id));
     }
 }
 

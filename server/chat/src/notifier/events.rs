@@ -11,9 +11,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use metrics::{Counter, counter, describe_counter};
 use serde::Serialize;
-use switchboard_api::v1::{
-    ConnectionChange, DeviceRef, ItemStatus, enqueue_request, enqueue_response,
-};
+use switchboard_api::v1::{ConnectionChange, DeviceRef, enqueue_request, enqueue_response};
 use switchboard_process::{
     http_client::tls_config, tasks::BackgroundTasks, telemetry::LogThrottle,
 };
@@ -163,12 +161,13 @@ impl EventWebhook {
         open == 0
     }
 
-    /// Adds an event for each message that was stored for a device without a session.
+    /// Adds an event for each message that was stored for an offline device. A repeated message has
+    /// one too, because the answer to its first attempt may have been lost.
     pub(crate) fn add_messages<'a>(
         &self,
         stored: impl Iterator<Item = (&'a enqueue_request::Item, &'a enqueue_response::Result)>,
     ) {
-        for (item, result) in stored.filter(|(_, result)| result.status() == ItemStatus::Ok) {
+        for (item, result) in stored {
             for device in offline_devices(item, result) {
                 let at_ms = result.enqueued_at_ms;
                 let message_id = item.message_id.clone();

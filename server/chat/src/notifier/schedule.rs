@@ -4,7 +4,7 @@
 //!            add                take_due
 //! (unknown) ─────▶ Ready ──────────────────▶ Waiting ── interval ends ──▶ (unknown)
 //!                    ▲                          │ add, or retry after a failure
-//!                    └────── timer ends ── Waiting, then due ◀── add_later ── (unknown)
+//!                    └────── timer ends ── Waiting, then due
 //! ```
 //! The first message for a device wakes it up at once. All further messages within the interval
 //! cause one more wake-up at the end of the interval. A wake-up that failed is repeated after a
@@ -91,7 +91,7 @@ impl Schedule {
             }
             return ScheduleOutcome::Scheduled;
         }
-        if self.phases.len() >= self.devices_max {
+        if self.is_full() {
             return ScheduleOutcome::NoRoom;
         }
         self.ready.push_back(device.clone());
@@ -99,13 +99,23 @@ impl Schedule {
         ScheduleOutcome::Ready
     }
 
-    /// Like [`Schedule::add`], but a new device is due only at `at`.
-    pub(super) fn add_later(&mut self, device: DeviceRef, at: Instant) -> ScheduleOutcome {
-        if self.phases.contains_key(&device) || self.phases.len() >= self.devices_max {
-            return self.add(device);
-        }
-        self.start_timer(device, at, Some(0));
-        ScheduleOutcome::Scheduled
+    /// True if one more wake-up could be repeated, even if `unfinished` others fail too.
+    pub(super) fn has_room_for_retry(&self, unfinished: usize) -> bool {
+        self.failing + unfinished < self.devices_max.div_ceil(2)
+    }
+
+    /// True if at least a quarter of the schedule is free.
+    pub(super) fn has_spare_room(&self) -> bool {
+        self.phases.len() < self.devices_max - self.devices_max / 4
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.phases.len() >= self.devices_max
+    }
+
+    /// The number of devices that wait for the retry of a failed wake-up.
+    pub(super) fn failing(&self) -> usize {
+        self.failing
     }
 
     /// Makes a device due again at `at`, because its wake-up failed for the `failures`th time.
@@ -119,8 +129,7 @@ impl Schedule {
         if matches!(phase, Some(WakeUpPhase::Ready { .. })) {
             return ScheduleOutcome::Scheduled;
         }
-        let is_full = phase.is_none() && self.phases.len() >= self.devices_max;
-        if is_full || self.failing >= self.devices_max.div_ceil(2) {
+        if (phase.is_none() && self.is_full()) || !self.has_room_for_retry(0) {
             return ScheduleOutcome::NoRoom;
         }
         self.start_timer(device, at, Some(failures));
@@ -243,21 +252,6 @@ mod tests {
     }
 
     #[test]
-    fn a_device_that_is_added_for_later_waits_until_then() {
-        let mut schedule = Schedule::new(INTERVAL, 2);
-        let start = Instant::now();
-        let later = start + Duration::from_secs(2);
-        assert_eq!(schedule.add_later(device(1), later), ScheduleOutcome::Scheduled);
-        assert_eq!(schedule.add(device(1)), ScheduleOutcome::Scheduled);
-        assert_eq!(schedule.add(device(2)), ScheduleOutcome::Ready);
-        assert_eq!(schedule.add_later(device(3), later), ScheduleOutcome::NoRoom);
-        assert_eq!(schedule.add_later(device(2), later), ScheduleOutcome::Scheduled);
-        assert_eq!(take_due_devices(&mut schedule, start), [(2, 0)]);
-        assert_eq!(schedule.next_due_at(start), Some(later));
-        assert_eq!(take_due_devices(&mut schedule, later), [(1, 0)]);
-    }
-
-    #[test]
     fn a_failed_wake_up_is_repeated_before_the_interval_ends() {
         let mut schedule = Schedule::new(INTERVAL, 10);
         let start = Instant::now();
@@ -322,7 +316,6 @@ mod tests {
     #[derive(Debug, Clone)]
     enum ScheduleStep {
         Add(u32),
-        AddLater(u32),
         Retry(u32),
         TakeDue(usize),
         /// Moves the clock forward by this number of seconds.
@@ -332,7 +325,6 @@ mod tests {
     fn arbitrary_step() -> impl Strategy<Value = ScheduleStep> {
         prop_oneof![
             (0..6_u32).prop_map(ScheduleStep::Add),
-            (0..6_u32).prop_map(ScheduleStep::AddLater),
             (0..6_u32).prop_map(ScheduleStep::Retry),
             (0..4_usize).prop_map(ScheduleStep::TakeDue),
             (0..40_u64).prop_map(ScheduleStep::AdvanceClock),
@@ -353,9 +345,6 @@ mod tests {
             for step in steps {
                 let added = match step {
                     ScheduleStep::Add(n) => Some((n, schedule.add(device(n)))),
-                    ScheduleStep::AddLater(n) => {
-                        Some((n, schedule.add_later(device(n), now + INTERVAL / 10)))
-                    }
                     ScheduleStep::Retry(n) => {
                         let outcome = schedule.retry(device(n), 1, now + INTERVAL / 5);
                         if outcome != ScheduleOutcome::NoRoom {

@@ -1,12 +1,12 @@
 //! Shares the schedule of wake-ups between the tasks of the notifier.
 
-use std::time::Duration;
+use std::{collections::HashMap, time::Duration};
 
 use parking_lot::Mutex;
 use switchboard_api::v1::DeviceRef;
 use tokio::{
-    sync::Notify,
-    time::{Instant, sleep_until},
+    sync::{Notify, mpsc},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -16,18 +16,25 @@ use super::{
 };
 use crate::{
     config::PushConfig,
-    limits::{LOOKUP_DEVICES_MAX, RECONNECT_GRACE},
+    limits::{LOOKUP_DEVICES_MAX, WAKE_UPS_QUEUED_MAX},
 };
+
+/// How often a report of the store checks whether the schedule has room again.
+const ROOM_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// A report is confirmed if none of its wake-ups ends for this time. The schedule keeps the rest, so
+/// that a failed push service does not hold up the next report.
+const REPORT_STALL_MAX: Duration = Duration::from_secs(3);
 
 /// A schedule behind a lock, with a signal for the task that sends wake-ups.
 pub(super) struct SharedSchedule {
     /// Shared by the tasks that store messages and the tasks that send wake-ups. The lock is held
     /// only briefly.
     schedule: Mutex<Schedule>,
+    /// The unfinished wake-ups that the store has asked for, each with the signal for its report. The
+    /// lock is held for one access, and is taken after that of `schedule`.
+    reported: Mutex<HashMap<DeviceRef, mpsc::Sender<()>>>,
     changed: Notify,
-    /// A device that has lost its connection is not woken up within this time, because it may
-    /// connect again.
-    reconnect_grace: Duration,
+    interval: Duration,
     /// The first and the longest pause after a failed wake-up.
     pauses: (Duration, Duration),
     pub(super) metrics: NotifierMetrics,
@@ -39,8 +46,9 @@ impl SharedSchedule {
     pub(super) fn new(config: &PushConfig) -> Self {
         Self {
             schedule: Mutex::new(Schedule::new(config.interval(), config.devices_max)),
+            reported: Mutex::default(),
             changed: Notify::new(),
-            reconnect_grace: RECONNECT_GRACE.min(config.interval()),
+            interval: config.interval(),
             pauses: (config.backoff_min(), config.backoff_max()),
             metrics: NotifierMetrics::new(),
             shutdown: CancellationToken::new(),
@@ -62,16 +70,56 @@ impl SharedSchedule {
         }
     }
 
-    /// Adds devices that have lost their connection. Their wake-ups are delayed by
-    /// `reconnect_grace`, so that they can reconnect first.
-    pub(super) fn add_disconnected(&self, devices: impl Iterator<Item = DeviceRef>) {
-        let at = Instant::now() + self.reconnect_grace;
-        let mut schedule = self.schedule.lock();
+    /// Adds the devices that the store has reported, and waits for room instead of dropping any. Returns
+    /// when their wake-ups are finished or postponed. Until then, the store would repeat them.
+    pub(super) async fn add_reported(&self, devices: Vec<DeviceRef>) {
+        let (on_finished, mut finished) = mpsc::channel(1);
+        let began_at = Instant::now();
         for device in devices {
-            self.metrics.count_scheduled(schedule.add_later(device, at));
+            while !self.try_add_reported(&device, &on_finished, began_at) {
+                sleep(ROOM_CHECK_INTERVAL).await;
+            }
         }
-        drop(schedule);
-        self.changed.notify_one();
+        drop(on_finished);
+        while let Ok(Some(())) = timeout(REPORT_STALL_MAX, finished.recv()).await {}
+    }
+
+    fn try_add_reported(
+        &self,
+        device: &DeviceRef,
+        on_finished: &mpsc::Sender<()>,
+        report_began_at: Instant,
+    ) -> bool {
+        let mut schedule = self.schedule.lock();
+        let mut reported = self.reported.lock();
+        // New messages cannot wait, so reports leave room for them. After an interval, earlier reports
+        // have left the schedule, and a longer wait would not help.
+        let is_overdue = report_began_at.elapsed() >= self.interval;
+        let has_place = if is_overdue { !schedule.is_full() } else { schedule.has_spare_room() };
+        let fits_queue = reported.len() < schedule.failing() + WAKE_UPS_QUEUED_MAX;
+        if !has_place || !fits_queue || !schedule.has_room_for_retry(reported.len()) {
+            return false;
+        }
+        let outcome = schedule.add(device.clone());
+        self.metrics.count_scheduled(outcome);
+        if outcome == ScheduleOutcome::Ready {
+            reported.insert(device.clone(), on_finished.clone());
+            self.changed.notify_one();
+        }
+        true
+    }
+
+    /// True if the store has asked for the unfinished wake-up of `device`.
+    pub(super) fn is_reported(&self, device: &DeviceRef) -> bool {
+        self.reported.lock().contains_key(device)
+    }
+
+    /// Notes that the wake-up of `device` was sent, or will not be sent.
+    pub(super) fn complete(&self, device: &DeviceRef) {
+        if let Some(on_finished) = self.reported.lock().remove(device) {
+            // Fails if the report has a signal already, or has stopped waiting.
+            let _ = on_finished.try_send(());
+        }
     }
 
     /// Schedules a failed wake-up again, after a pause that grows with each failure and is at least
@@ -80,18 +128,22 @@ impl SharedSchedule {
     /// schedule has too many devices or the process shuts down.
     pub(super) fn retry(&self, due: DueDevice, new_failures: u32, retry_after: Duration) -> bool {
         let (first, longest) = self.pauses;
-        let doublings = due.failures.saturating_add(new_failures).saturating_sub(1).min(31);
+        let DueDevice { device, failures } = due;
+        let failures = failures.saturating_add(new_failures);
+        let doublings = failures.saturating_sub(1).min(31);
         let pause = first.saturating_mul(1 << doublings).min(longest);
         let pause = pause.mul_f64(rand::random_range(0.5..=1.0)).max(retry_after);
-        let failures = due.failures.saturating_add(new_failures);
         let mut schedule = self.schedule.lock();
-        if self.shutdown.is_cancelled() {
-            return false;
-        }
-        let outcome = schedule.retry(due.device, failures, Instant::now() + pause);
+        let at = Instant::now() + pause;
+        let is_repeated = !self.shutdown.is_cancelled()
+            && schedule.retry(device.clone(), failures, at) != ScheduleOutcome::NoRoom;
         drop(schedule);
-        self.changed.notify_one();
-        outcome != ScheduleOutcome::NoRoom
+        if is_repeated {
+            self.changed.notify_one();
+        } else {
+            self.complete(&device);
+        }
+        is_repeated
     }
 
     /// Waits for devices that are due. Returns an empty list when the process shuts down and no
@@ -127,7 +179,52 @@ impl SharedSchedule {
 
 #[cfg(test)]
 mod tests {
+    use futures::poll;
+
     use super::*;
+
+    fn devices(numbers: std::ops::Range<u32>) -> Vec<DeviceRef> {
+        numbers.map(|device| DeviceRef { user: "bob".into(), device }).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_report_is_confirmed_when_its_wake_ups_are_finished_or_stall() {
+        let schedule = SharedSchedule::new(&PushConfig::default());
+        let mut report = Box::pin(schedule.add_reported(devices(1..3)));
+        assert!(poll!(&mut report).is_pending());
+        for due in schedule.next_due().await {
+            assert!(poll!(&mut report).is_pending());
+            schedule.complete(&due.device);
+        }
+        assert!(poll!(&mut report).is_ready());
+
+        let began_at = Instant::now();
+        schedule.add_reported(devices(3..4)).await;
+        assert_eq!(began_at.elapsed(), REPORT_STALL_MAX);
+        assert_eq!(schedule.next_due().await.len(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_report_larger_than_the_schedule_loses_no_wake_up_although_each_fails_once() {
+        let schedule = SharedSchedule::new(&PushConfig { devices_max: 8, ..PushConfig::default() });
+        let send = async {
+            let mut woken = Vec::new();
+            while woken.len() < 50 {
+                for due in schedule.next_due().await {
+                    if due.failures == 0 {
+                        assert!(schedule.retry(due, 1, Duration::ZERO));
+                    } else {
+                        schedule.complete(&due.device);
+                        woken.push(due.device);
+                    }
+                }
+            }
+            woken
+        };
+        let ((), mut woken) = tokio::join!(schedule.add_reported(devices(0..50)), send);
+        woken.sort_by_key(|it| it.device);
+        assert_eq!(woken, devices(0..50));
+    }
 
     #[tokio::test]
     async fn a_wake_up_that_fails_during_the_shutdown_is_not_repeated() {

@@ -1,12 +1,16 @@
-//! The gRPC services `ChatService` and `ConnectionEventService`. A stream from another process gets a task.
+//! The gRPC services `ChatService`, `ConnectionEventService` and `WakeUpService`. A stream from
+//! another process gets a task.
 
 use std::sync::{Arc, Weak, atomic::Ordering};
 
 use parking_lot::Mutex;
 use switchboard_api::{
-    limits::CONNECTION_EVENTS_PER_REPORT_MAX,
-    v1::{ReportConnectionsRequest, ReportConnectionsResponse, RouteRequest, RouteResponse},
-    validate,
+    limits::{CONNECTION_EVENTS_PER_REPORT_MAX, WAKE_UPS_PER_REPORT_MAX},
+    v1::{
+        ReportConnectionsRequest, ReportConnectionsResponse, RouteRequest, RouteResponse,
+        WakeUpRequest, WakeUpResponse,
+    },
+    validate::{self, ValidationError},
 };
 use switchboard_process::Shutdown;
 use switchboard_transport::{
@@ -89,6 +93,22 @@ impl ChatApi {
         Err(Status::unavailable("the webhook has not taken the events"))
     }
 
+    async fn wake_up(&self, request: WakeUpRequest) -> Result<WakeUpResponse, Status> {
+        let invalid = |error: ValidationError| Status::invalid_argument(error.to_string());
+        validate::at_most("devices", request.devices.len(), WAKE_UPS_PER_REPORT_MAX)
+            .map_err(invalid)?;
+        for device in &request.devices {
+            validate::device("devices", Some(device)).map_err(invalid)?;
+        }
+        let Some(notifier) = &self.router.notifier else {
+            return Ok(WakeUpResponse { sends_wake_ups: false });
+        };
+        let token = self.shutdown.token();
+        let woken = token.run_until_cancelled(notifier.wake_up_reported(request.devices)).await;
+        woken.ok_or_else(|| Status::unavailable("shutting down"))?;
+        Ok(WakeUpResponse { sends_wake_ups: true })
+    }
+
     fn open_stream(
         &self,
         requests: IncomingMessages<RouteRequest>,
@@ -136,4 +156,5 @@ switchboard_process::rpcs! {
     |api: ChatApi, caller, requests|
     ChatService::Route for [Node, Gateway] => api.route(requests),
     ConnectionEventService::Report for [Node] => api.report_connections(requests).await,
+    WakeUpService::WakeUp for [Node] => api.wake_up(requests).await,
 }

@@ -175,7 +175,7 @@ impl RouteStream {
             mut sends,
             receipts,
             failures_seen,
-            mut disconnected,
+            disconnected: _,
             connections,
             mut relayed,
             stored,
@@ -183,7 +183,6 @@ impl RouteStream {
         for (field, count) in [
             ("sends", sends.len()),
             ("receipts", receipts.len()),
-            ("disconnected", disconnected.len()),
             ("connections", connections.len()),
             ("relayed", relayed.len()),
             ("stored", stored.len()),
@@ -223,10 +222,6 @@ impl RouteStream {
         relayed.retain(|item| validate::relayed_item(item).is_ok());
         self.router.dispatcher.relay_all(relayed);
         self.announce_stored(stored);
-        if let Some(notifier) = &self.router.notifier {
-            disconnected.retain(|device| validate::device("disconnected", Some(device)).is_ok());
-            notifier.schedule_disconnected(disconnected);
-        }
         if let Some(events) = &self.router.events {
             events.add_connections(connections);
         }

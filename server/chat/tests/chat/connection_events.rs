@@ -21,17 +21,17 @@ use crate::{
 };
 
 /// A store with one shard, and a gateway that has no devices.
-struct EventCluster {
-    stores: Vec<StoreServer>,
-    addresses: Vec<String>,
-    client: Client,
-    gateway: Registration,
-    lease: Lease,
-    data: TempDir,
+pub(crate) struct EventCluster {
+    pub(crate) stores: Vec<StoreServer>,
+    pub(crate) addresses: Vec<String>,
+    pub(crate) client: Client,
+    pub(crate) gateway: Registration,
+    pub(crate) lease: Lease,
+    pub(crate) data: TempDir,
 }
 
 impl EventCluster {
-    async fn start(nodes: u64) -> Self {
+    pub(crate) async fn start(nodes: u64) -> Self {
         let data = tempfile::tempdir().unwrap();
         std::fs::write(data.path().join("secret"), "a secret of more than thirty-two bytes")
             .unwrap();
@@ -70,7 +70,7 @@ impl EventCluster {
         chat
     }
 
-    async fn start_chat_at(&self, name: &str, webhook: &WebhookReceiver) -> ChatServer {
+    pub(crate) async fn start_chat_at(&self, name: &str, webhook: &WebhookReceiver) -> ChatServer {
         let events = EventsConfig {
             webhook: Some(webhook.url()),
             webhook_secret_file: Some(self.data.path().join("secret")),

@@ -1,6 +1,7 @@
 //! Tests the chat process with simulated and real neighbours.
 
 mod connection_events;
+mod ended_sessions;
 #[path = "../../../../client/sdk/tests/sdk/fake_store/mod.rs"]
 mod fake_store;
 mod gateway;

@@ -261,7 +261,6 @@ mod tests {
             body_len: 1,
             receipt_to: None,
             is_unreadable: false,
-            is_muted: false,
         }
     }
 

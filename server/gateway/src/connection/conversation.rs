@@ -204,11 +204,6 @@ impl DeviceConversation {
         self.delivery.unacked_bytes()
     }
 
-    /// Whether a message was stored during this session but has not reached the device.
-    pub(crate) fn has_missed_messages(&self) -> bool {
-        self.delivery.has_missed_messages(self.acks.device().user())
-    }
-
     /// Stops deliveries and sends, because the connection has closed. Pending receipts and
     /// acknowledgements are still completed.
     pub(crate) fn close(&mut self) {

@@ -31,10 +31,7 @@ use std::{
 };
 
 use smallvec::SmallVec;
-use switchboard_api::{
-    silent_message::is_silent,
-    v1::{ConnectionRef, Message, message::Kind},
-};
+use switchboard_api::v1::{ConnectionRef, Message};
 
 use super::mailbox::{ClaimedSession, DeliveredMessage, FetchedPage, PageRequest};
 use crate::{
@@ -162,24 +159,6 @@ impl Delivery {
     /// The lowest seq that was written and not acknowledged.
     pub(crate) fn lowest_unacked(&self) -> Option<u64> {
         self.unacked.front().map(|message| message.seq)
-    }
-
-    /// Whether the device has not yet received or acknowledged a message stored during this
-    /// session. `user` is the owner of the device. An unwritten message counts even if it is a
-    /// receipt or a copy, because its kind is not known yet.
-    ///
-    /// Messages from before the session do not count, because they have already woken the device
-    /// up. If they counted, a device that cannot handle a message would be woken up again and
-    /// again.
-    pub(crate) fn has_missed_messages(&self, user: &[u8]) -> bool {
-        let is_missed = |message: &DeliveredMessage| {
-            let is_new = message.seq > self.epoch;
-            let is_exempt = message.is_muted
-                || message.is_own_copy(user)
-                || is_silent(&message.message_id, message.from.user(), user);
-            is_new && message.kind == Kind::Content && !is_exempt
-        };
-        self.known_tail > self.delivered_up_to.max(self.epoch) || self.unacked.iter().any(is_missed)
     }
 
     pub(crate) fn unacked_bytes(&self) -> usize {

@@ -13,7 +13,6 @@ use std::{
 use parking_lot::Mutex;
 use switchboard_api::{
     device::v1::Signal,
-    silent_message::wakes_device,
     v1::{ConnectionRef, DeviceRef, Message, release_request},
 };
 
@@ -340,15 +339,10 @@ impl ConnectionHandle {
         })
     }
 
-    /// Refuses all further pushes. Returns true if the connection's task has not yet handled a new
-    /// mailbox tail, or a pushed message that wakes the device.
-    pub(crate) fn close(&self) -> bool {
+    /// Drops the pending events, and refuses all further pushes.
+    pub(crate) fn close(&self) {
         let closed = PendingEvents { is_closed: true, ..PendingEvents::default() };
-        let Some(pending) = self.inbox.lock().pending.replace(Box::new(closed)) else {
-            return false;
-        };
-        let is_missed = |push: &QueuedPush| wakes_device(&push.message, self.user());
-        pending.tail != 0 || pending.pushes.iter().any(is_missed)
+        self.inbox.lock().pending = Some(Box::new(closed));
     }
 
     /// Tells the connection that its mailbox has a message at `tail`.
@@ -417,8 +411,6 @@ impl ConnectionHandle {
 
 #[cfg(test)]
 mod tests {
-    use switchboard_api::v1::message::Kind;
-
     use super::*;
     use crate::limits::PUSHES_QUEUED_MAX;
 
@@ -520,18 +512,11 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_connection_takes_no_push_and_reports_whether_it_missed_messages() {
-        let device = DeviceRef::default();
-        assert!(!handle(&device).close());
-        let receipt = Message { kind: Kind::Receipt.into(), ..message(1) };
-        let muted = Message { is_muted: true, ..message(1) };
-        for (pushed, has_missed) in [(message(1), true), (receipt, false), (muted, false)] {
-            let handle = handle(&device);
-            assert_eq!(handle.push(5, pushed, None), PushOutcome::Queued);
-            assert_eq!(handle.close(), has_missed);
-            // The chat has to learn that the push was not delivered.
-            assert_eq!(handle.push(5, message(2), None), PushOutcome::Fenced);
-        }
+    fn a_closed_connection_takes_no_push() {
+        let handle = handle(&DeviceRef::default());
+        assert_eq!(handle.push(5, message(1), None), PushOutcome::Queued);
+        handle.close();
+        assert_eq!(handle.push(5, message(2), None), PushOutcome::Fenced);
     }
 
     #[test]

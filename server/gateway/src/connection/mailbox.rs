@@ -48,7 +48,6 @@ pub(crate) struct DeliveredMessage {
     pub(crate) receipt_to: Option<ConnectionRef>,
     /// Whether the device has said that it cannot show the message.
     pub(crate) is_unreadable: bool,
-    pub(crate) is_muted: bool,
 }
 
 impl DeliveredMessage {
@@ -61,7 +60,6 @@ impl DeliveredMessage {
             body_len: message.body.len(),
             receipt_to,
             is_unreadable: false,
-            is_muted: message.is_muted,
         }
     }
 

@@ -215,7 +215,7 @@ async fn claim_session(
         let session = SessionInfo { device: replaced_device, ..session };
         gateway.close_replaced(handle, session, is_device_gone);
         if is_device_gone {
-            connection.release(false);
+            connection.release();
             return Err(CloseReason::DeviceGone);
         }
     }
@@ -240,7 +240,7 @@ async fn claim_session(
         access_version: result.access_version,
     });
     if socket.queue(&ServerFrame { frame: Some(welcome) }).is_err() {
-        connection.release(false);
+        connection.release();
         return Err(CloseReason::DeviceGone);
     }
     let window = match hello.window {

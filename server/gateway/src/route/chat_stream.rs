@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use switchboard_api::{
     limits::REQUEST_BYTES_MAX,
     v1::{
-        ConnectionChange, ConnectionRef, DeviceRef, RouteRequest, RouteResponse,
+        ConnectionChange, ConnectionRef, RouteRequest, RouteResponse,
         chat_service_client::ChatServiceClient,
     },
 };
@@ -64,7 +64,7 @@ pub(crate) struct ChatStream {
     delay: RouteDelay,
     /// Notified when the answer to a direct receipt begins to wait.
     answer_queued: Notify,
-    /// Whether the chat process has asked for reports of connects and disconnects on the open
+    /// Whether the chat process has asked for reports of waits for keys on the open
     /// stream.
     wants_connection_reports: AtomicBool,
 }
@@ -157,12 +157,7 @@ impl ChatStream {
         }
     }
 
-    /// Queues a report of disconnected devices. Returns false if the stream cannot take it now.
-    pub(crate) fn report_missed_messages(&self, devices: &mut Vec<DeviceRef>) -> bool {
-        self.source.with_queue(|queue| queue.report_missed_messages(devices))
-    }
-
-    /// Queues a report of connects and disconnects. Returns false if the stream cannot take it now.
+    /// Queues a report of waits for keys. Returns false if the stream cannot take it now.
     pub(crate) fn report_connection_changes(&self, changes: &mut Vec<ConnectionChange>) -> bool {
         self.source.with_queue(|queue| queue.report_connection_changes(changes))
     }

@@ -64,9 +64,7 @@ pub(super) struct RouteQueue {
     queued_items: usize,
     /// The batches that [`Self::drop_abandoned`] has kept, at most. They delay its next run.
     kept_batches: usize,
-    /// Devices that disconnected before they got their messages, for the next request.
-    disconnected: Vec<DeviceRef>,
-    /// Connects and disconnects, for the next request.
+    /// Waits for keys, for the next request.
     connection_changes: Vec<ConnectionChange>,
     /// Direct receipts for other gateways, each with the connection that gets its answer.
     direct_receipts: VecDeque<(OutgoingReceipt, ConnectionRef)>,
@@ -196,17 +194,8 @@ impl RouteQueue {
         self.are_answers_due = !self.answers.is_empty();
     }
 
-    /// Moves `devices` into the report for the next request. Reports get no reply. Returns false if
+    /// Moves `changes` into the report for the next request. Reports get no reply. Returns false if
     /// the queue is closed or still holds the previous report.
-    pub(super) fn report_missed_messages(&mut self, devices: &mut Vec<DeviceRef>) -> bool {
-        let has_room = self.is_open && self.disconnected.is_empty();
-        if has_room {
-            self.disconnected = std::mem::take(devices);
-        }
-        has_room
-    }
-
-    /// Like [`Self::report_missed_messages`], for connects and disconnects.
     pub(super) fn report_connection_changes(
         &mut self,
         changes: &mut Vec<ConnectionChange>,
@@ -358,7 +347,7 @@ impl RequestQueue for RouteQueue {
     type Request = RouteRequest;
 
     fn has_request(&self) -> bool {
-        let has_report = !self.disconnected.is_empty() || !self.connection_changes.is_empty();
+        let has_report = !self.connection_changes.is_empty();
         let has_relayed = !self.direct_receipts.is_empty() || self.are_answers_due;
         has_report || has_relayed || self.is_backlog_next().is_some()
     }
@@ -372,7 +361,6 @@ impl RequestQueue for RouteQueue {
         let mut request = RouteRequest {
             sends: Vec::with_capacity(self.queued_items.min(items_max)),
             failures_seen: self.failures_seen,
-            disconnected: std::mem::take(&mut self.disconnected),
             connections: std::mem::take(&mut self.connection_changes),
             relayed: self.take_relayed(),
             ..Default::default()

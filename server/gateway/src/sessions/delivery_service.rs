@@ -274,7 +274,7 @@ fn queue_push(
 
 pub(super) type DeliverResponseSender = mpsc::Sender<Result<DeliverResponse, Status>>;
 
-/// Delays the responses to successful pushes, so that several share one write and one wake-up. No
+/// Delays the responses to pushes, so that several share one write and one wake-up. No
 /// device waits for these responses; they only let the chat send further requests.
 #[derive(Default)]
 pub(super) struct HeldResponses {
@@ -288,13 +288,12 @@ pub(super) fn is_from_chat(request: &DeliverRequest) -> bool {
 }
 
 impl HeldResponses {
-    /// Adds a response. Returns false if the held responses must be sent now: there are too many,
-    /// or a push has failed and the chat may have to wake its device up.
+    /// Adds a response. Returns false if the held responses must be sent now, because there are too
+    /// many.
     pub(super) fn push(&mut self, response: DeliverResponse) -> bool {
-        let is_success = response.statuses().all(|status| status == ItemStatus::Ok);
         self.responses.push(response);
         self.due_at.get_or_insert_with(|| Instant::now() + DELIVER_RESPONSE_DELAY_MAX);
-        is_success && self.responses.len() < DELIVER_RESPONSES_HELD_MAX
+        self.responses.len() < DELIVER_RESPONSES_HELD_MAX
     }
 
     pub(super) async fn wait_until_due(&self) {
@@ -382,12 +381,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn successes_wait_for_a_bounded_time_and_keep_their_order() {
+    async fn responses_wait_for_a_bounded_time_and_keep_their_order() {
         let mut held = HeldResponses::default();
         let start = Instant::now();
         assert!(held.push(response(1, ItemStatus::Ok)));
         tokio::time::sleep(DELIVER_RESPONSE_DELAY_MAX / 2).await;
-        assert!(held.push(response(2, ItemStatus::Ok)));
+        assert!(held.push(response(2, ItemStatus::Fenced)));
         held.wait_until_due().await;
         assert_eq!(start.elapsed(), DELIVER_RESPONSE_DELAY_MAX);
         let (stream, mut sent) = mpsc::channel(2);
@@ -396,8 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fenced_push_or_many_responses_end_the_wait() {
-        assert!(!HeldResponses::default().push(response(1, ItemStatus::Fenced)));
+    fn many_responses_end_the_wait() {
         let mut held = HeldResponses::default();
         let last = (1..100).find(|id| !held.push(response(*id, ItemStatus::Ok)));
         assert_eq!(last, Some(DELIVER_RESPONSES_HELD_MAX as u64));

@@ -154,6 +154,7 @@ fn enqueue_result(enqueued: EnqueueReply, meta: &MetaState) -> EnqueueResult {
         seq: stored.seq,
         prev_seq: stored.prev_seq,
         status: errors::item_status(stored.status).into(),
+        is_tab: stored.is_tab,
     });
     let mut sessions = Vec::with_capacity(enqueued.sessions.len());
     for session in enqueued.sessions {

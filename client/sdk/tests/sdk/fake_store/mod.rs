@@ -21,10 +21,10 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 use switchboard_api::v1::{
-    GatewayInfo, ItemStatus, Message, SessionInfo, cluster_service_server::ClusterServiceServer,
-    enqueue_request, enqueue_response, gateway_service_server::GatewayServiceServer,
-    mailbox_service_server::MailboxServiceServer, presence_service_server::PresenceServiceServer,
-    session_service_server::SessionServiceServer,
+    GatewayInfo, ItemStatus, Message, SessionInfo, access_service_server::AccessServiceServer,
+    cluster_service_server::ClusterServiceServer, enqueue_request, enqueue_response,
+    gateway_service_server::GatewayServiceServer, mailbox_service_server::MailboxServiceServer,
+    presence_service_server::PresenceServiceServer, session_service_server::SessionServiceServer,
 };
 use tokio::{net::TcpListener, runtime::Runtime, sync::watch};
 use tonic::transport::{Server, server::TcpIncoming};
@@ -83,7 +83,13 @@ fn stored_on_primary_device(
     prev_seq: u64,
     status: ItemStatus,
 ) -> Vec<enqueue_response::Stored> {
-    vec![enqueue_response::Stored { device: 1, seq, prev_seq, status: status.into() }]
+    vec![enqueue_response::Stored {
+        device: 1,
+        seq,
+        prev_seq,
+        status: status.into(),
+        is_tab: false,
+    }]
 }
 
 pub(crate) fn result(status: ItemStatus) -> enqueue_response::Result {
@@ -109,7 +115,6 @@ pub(crate) struct StoreState {
     pub(crate) other: Mutex<Option<String>>,
     /// Whether the shard map is empty, as on a node that waits for its cluster.
     pub(crate) has_no_cluster: AtomicBool,
-    /// Empty, as at a node of release 0.7.0, unless a test sets it.
     pub(crate) cluster_id: Mutex<String>,
     pub(crate) is_removed: AtomicBool,
     pub(crate) cells: cells::FakeCells,
@@ -186,7 +191,7 @@ impl FakeStore {
                 address,
                 other: Mutex::default(),
                 has_no_cluster: AtomicBool::new(false),
-                cluster_id: Mutex::default(),
+                cluster_id: Mutex::new("fa4e".to_owned()),
                 is_removed: AtomicBool::new(false),
                 cells: Default::default(),
                 watches: Default::default(),
@@ -245,6 +250,7 @@ impl FakeStore {
                 .add_service(MailboxServiceServer::from_arc(shared.clone()))
                 .add_service(SessionServiceServer::from_arc(shared.clone()))
                 .add_service(PresenceServiceServer::from_arc(shared.clone()))
+                .add_service(AccessServiceServer::from_arc(shared.clone()))
                 .add_service(GatewayServiceServer::from_arc(shared.clone()))
                 .add_service(ClusterServiceServer::from_arc(shared.clone()))
                 .serve_with_incoming(TcpIncoming::from(listener))

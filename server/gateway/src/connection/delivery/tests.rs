@@ -113,19 +113,6 @@ fn fetch_request(actions: &[DeliveryAction]) -> PageRequest {
 }
 
 #[test]
-fn only_a_message_that_came_during_the_session_can_be_missed() {
-    let mut harness = DeliveryHarness::new(0, 8);
-    harness.delivery.advance_tail(EPOCH - 1);
-    assert!(!harness.delivery.has_missed_messages(b"bob"), "it has woken the device up");
-    harness.delivery.advance_tail(EPOCH + 1);
-    assert!(harness.delivery.has_missed_messages(b"bob"));
-    harness.push(EPOCH + 2, 0);
-    assert!(harness.delivery.has_missed_messages(b"bob"), "it is not acknowledged");
-    harness.run(|delivery, now, actions| delivery.handle_ack(EPOCH + 2, &[], now, actions));
-    assert!(!harness.delivery.has_missed_messages(b"bob"));
-}
-
-#[test]
 fn an_empty_mailbox_needs_no_fetch() {
     assert_eq!(DeliveryHarness::new(0, 64).poll(), [DeliveryAction::BacklogDelivered]);
 }

@@ -185,14 +185,14 @@ fn a_batch_is_sent_whole_with_the_failures_seen() {
 }
 
 #[test]
-fn disconnected_devices_are_reported_without_waiting_for_a_reply() {
+fn waits_for_keys_are_reported_without_waiting_for_a_reply() {
     let mut queue = RouteQueue::default();
-    let bob = DeviceRef { user: "bob".into(), device: 1 };
-    let mut devices = vec![bob.clone()];
-    assert!(!queue.report_missed_messages(&mut devices), "closed");
+    let wait = ConnectionChange { waits_for_user: "bob".into(), ..ConnectionChange::default() };
+    let mut changes = vec![wait.clone()];
+    assert!(!queue.report_connection_changes(&mut changes), "closed");
     queue.open();
-    assert!(queue.report_missed_messages(&mut devices) && devices.is_empty());
-    assert_eq!(queue.next_request().unwrap().disconnected, [bob]);
+    assert!(queue.report_connection_changes(&mut changes) && changes.is_empty());
+    assert_eq!(queue.next_request().unwrap().connections, [wait]);
     assert!(queue.waiting_since().is_none() && queue.next_request().is_none());
 }
 
