@@ -160,6 +160,8 @@ fn routes_metrics_and_json() {
     let received = messenger.run_device_command("bob", &["recv"]);
     let first = received.lines().next().expect("two messages wait");
     collect_fields("device recv", &serde_json::from_str(first).unwrap(), &mut json);
+    // The lists of the load are empty unless there were recent or slow calls.
+    json.retain(|field| !(field.starts_with("top --once.load.") && field.contains("[]")));
     check_released_items("json.txt", &json);
 
     for server in ["store-http", "gateway-http", "chat-http"] {
