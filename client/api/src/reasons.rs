@@ -184,8 +184,6 @@ reasons! {
         INVALID_VERSION,
         /// `pairs` has too many items.
         TOO_MANY_PAIRS,
-        /// A message with this `id` was stored before, and does not wait for this recipient.
-        ID_IN_USE,
         /// The user's access list is full.
         ACCESS_LIST_FULL,
         /// The tokens are revoked, but a gateway has not closed all connections yet. The store goes
@@ -203,8 +201,6 @@ reasons! {
         NOT_INITIALIZED,
         /// The call needs a newer storage format. Run `switchboard cluster upgrade`.
         FORMAT_TOO_OLD,
-        /// The leader of a shard runs a release that lacks the call.
-        RELEASE_TOO_OLD,
         /// A node runs a release that cannot read the storage format.
         FORMAT_NOT_READ,
         /// The storage format cannot be lowered.

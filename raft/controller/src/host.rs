@@ -18,8 +18,6 @@ pub struct NodeReport {
     pub limits: ResourceBytes,
     /// How the limit for values depends on the number of replicas. `None` if it is unknown.
     pub value_limit: Option<NodeMemoryLimit>,
-    /// The node runs release 0.7.0, whose controller counts replicas.
-    pub is_of_old_release: bool,
     /// The size of each replica on the node, by shard.
     pub replicas: BTreeMap<u32, ResourceBytes>,
 }

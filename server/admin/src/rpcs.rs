@@ -106,7 +106,7 @@ rpc_table! {
     NodeSetService::Drain for [Operator] {
         serve: {
             let event = requests::drain_nodes(&request.node_ids, request.undo);
-            let call = admin.placement.request_drains(request);
+            let call = admin.placement.request_change(Change::DrainNodes(request));
             let placement_version = record_call(&admin.history, &caller, event, call).await?;
             Ok(v1::DrainNodeResponse { placement_version })
         },

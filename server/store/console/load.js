@@ -32,7 +32,6 @@ const ROWS_MAX = 5;
  * @property {Client[]} clients
  * @property {SlowCall[]} slow_calls
  * @property {number[]} silent_nodes
- * @property {number[]} old_nodes
  */
 
 let nextRequestAt = 0;
@@ -139,10 +138,7 @@ function slowCallsPart({ slow_calls }) {
 
 /** @param {Load} load */
 function describeLoad(load) {
-  const gaps = [
-    ...load.old_nodes.map((node) => `Node ${node} records no load until it is upgraded.`),
-    ...load.silent_nodes.map((node) => `Node ${node} does not tell its load.`),
-  ];
+  const gaps = load.silent_nodes.map((node) => `Node ${node} does not tell its load.`);
   return [
     gaps.length > 0 && element("p.warning.wide", {}, gaps.join(" ")),
     load.requests > 0

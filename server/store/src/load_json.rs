@@ -27,7 +27,7 @@ pub fn load_json(report: &v1::LoadReport, visible: VisibleSecrets) -> Value {
         "clients": Vec::from_iter(report.clients.iter().map(client_json)),
         "slow_calls": Vec::from_iter(report.slow_calls.iter().map(|it| call_json(it, visible))),
         "silent_nodes": report.silent_node_ids,
-        "old_nodes": report.old_node_ids,
+        "old_nodes": [],
     })
 }
 

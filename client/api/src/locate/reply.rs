@@ -101,7 +101,7 @@ impl<'a> LocatedUser<'a> {
     }
 
     /// The name of a session's gateway. Empty for a gateway of another cell. `None` if the node has
-    /// not heard of the gateway yet, or is of release 0.6.0 or older.
+    /// not heard of the gateway yet.
     #[inline]
     #[must_use]
     pub fn gateway_name(self, session: &LocatedSession) -> Option<&'a str> {

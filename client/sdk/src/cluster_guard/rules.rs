@@ -38,8 +38,6 @@ pub(super) fn choose_first(answers: &SurveyAnswers, awaited: usize) -> FirstChoi
         FirstChoice::TooEarly
     } else if !ranking.is_empty() {
         FirstChoice::Tie(explain_tie(&ranking))
-    } else if answers.values().any(AddressAnswer::has_cluster) {
-        FirstChoice::Cluster(ClusterIds::default())
     } else {
         FirstChoice::Nothing
     }
@@ -112,14 +110,13 @@ pub(super) struct ClusterVotes<'a> {
     is_serving: bool,
 }
 
-/// Ranks clusters by their number of addresses. In a tie, a cluster that serves comes first. An answer
-/// without a cluster id counts for no cluster.
+/// Ranks clusters by their number of addresses. In a tie, a cluster that serves comes first.
 pub(super) fn rank_clusters<'a>(
     answers: impl Iterator<Item = (&'a String, &'a AddressAnswer)>,
 ) -> Vec<ClusterVotes<'a>> {
     let mut ranking: Vec<ClusterVotes<'a>> = Vec::new();
     for (address, answer) in answers {
-        let Some(ids) = answer.ids().filter(|ids| !ids.is_missing()) else { continue };
+        let Some(ids) = answer.ids() else { continue };
         let is_serving = answer.is_serving();
         match ranking.iter_mut().find(|votes| votes.ids.matches(ids)) {
             Some(votes) => {

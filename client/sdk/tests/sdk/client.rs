@@ -413,9 +413,9 @@ async fn a_process_with_a_wrong_clock_raises_an_alarm_until_the_clock_is_right()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn useless_store_addresses_raise_an_alarm() {
-    // Neither node lists the other in its shard map, as after the removal of a node.
     let store = FakeStore::start().await;
     let removed = FakeStore::start().await;
+    removed.shared.is_removed.store(true, Ordering::Relaxed);
     let (listener, silent) = silent_node();
     let addresses = [store.addresses(), removed.addresses(), vec![silent.clone()]].concat();
     let client = Client::connect(&addresses, ClientOptions::default()).unwrap();

@@ -1,8 +1,7 @@
-//! What the watches and look-ups of the directory ask of a node, of this release and of 0.6.0.
+//! What the watches and look-ups of the directory ask of a node.
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
-use futures::future::try_join_all;
 use switchboard_api::v1::{
     DeviceRef, GatewayInfo, WatchPresenceResponse, claim_request, register_request::Kind,
     watch_presence_response::EndedGateway,
@@ -16,9 +15,8 @@ use crate::fake_store::FakeStore;
 const GATEWAY_ID: u32 = 7;
 
 /// Without a heartbeat, a stream lasts for `stall_timeout`.
-async fn start(is_new_release: bool, stall_timeout: Duration) -> (FakeStore, Client) {
+async fn start(stall_timeout: Duration) -> (FakeStore, Client) {
     let store = FakeStore::start().await;
-    store.shared.watches.is_new_release.store(is_new_release, Relaxed);
     name_gateway(&store, "edge");
     let mut options = ClientOptions::default().with_deadline(TIMEOUT);
     options.stall_timeout = stall_timeout;
@@ -63,7 +61,7 @@ async fn wait_until(condition: &str, is_met: impl Fn() -> bool) {
 
 #[tokio::test]
 async fn watches_share_one_stream_and_one_look_up_for_each_change() {
-    let (store, client) = start(true, TIMEOUT).await;
+    let (store, client) = start(TIMEOUT).await;
     let directory = client.directory();
     let counters = &store.shared.watches;
     let mut watches = Vec::new();
@@ -99,7 +97,7 @@ async fn watches_share_one_stream_and_one_look_up_for_each_change() {
 
 #[tokio::test]
 async fn a_first_report_is_fresh_although_the_stream_lags_and_a_gap_is_closed() {
-    let (store, client) = start(true, TIMEOUT).await;
+    let (store, client) = start(TIMEOUT).await;
     let directory = client.directory();
     let mut first = directory.watch(["ann", "bob"]).await.unwrap();
     assert_eq!([next_report(&mut first).await, next_report(&mut first).await], ["ann", "bob"]);
@@ -115,7 +113,7 @@ async fn a_first_report_is_fresh_although_the_stream_lags_and_a_gap_is_closed() 
 
 #[tokio::test]
 async fn a_silent_stream_is_replaced() {
-    let (store, client) = start(true, Duration::from_secs(1)).await;
+    let (store, client) = start(Duration::from_secs(1)).await;
     let mut watch = client.directory().watch(["bob"]).await.unwrap();
     assert_eq!(next_report(&mut watch).await, "bob");
     log_in(&client, "bob").await;
@@ -125,7 +123,7 @@ async fn a_silent_stream_is_replaced() {
 
 #[tokio::test]
 async fn a_watch_whose_users_find_no_room_at_a_node_fails_and_goes_on_later() {
-    let (store, client) = start(true, TIMEOUT).await;
+    let (store, client) = start(TIMEOUT).await;
     let mut watch = client.directory().watch(["bob"]).await.unwrap();
     assert_eq!(next_report(&mut watch).await, "bob");
     let refused_users = vec!["bob".into()];
@@ -148,21 +146,23 @@ async fn a_watch_whose_users_find_no_room_at_a_node_fails_and_goes_on_later() {
 
 #[tokio::test]
 async fn a_look_up_names_the_gateway_that_has_the_id_now_as_after_a_restore() {
-    for is_new_release in [true, false] {
-        let (store, client) = start(is_new_release, TIMEOUT).await;
+    for omits_names in [false, true] {
+        let (store, client) = start(TIMEOUT).await;
+        store.shared.watches.omits_names.store(omits_names, Relaxed);
         let directory = client.directory();
         log_in(&client, "bob").await;
         for name in ["edge", "restored"] {
             name_gateway(&store, name);
             assert_eq!(&*directory.locate("bob").await.unwrap()[0].gateway, name);
         }
-        assert_eq!(store.shared.watches.gateway_lists.load(Relaxed) == 0, is_new_release);
+        assert_eq!(store.shared.watches.gateway_lists.load(Relaxed) > 0, omits_names);
     }
 }
 
 #[tokio::test]
-async fn a_look_up_that_is_not_polled_while_it_asks_an_old_node_for_names_delays_no_other() {
-    let (store, client) = start(false, TIMEOUT).await;
+async fn a_look_up_that_is_not_polled_while_it_asks_for_names_delays_no_other() {
+    let (store, client) = start(TIMEOUT).await;
+    store.shared.watches.omits_names.store(true, Relaxed);
     let directory = client.directory();
     log_in(&client, "bob").await;
     let lists = &store.shared.watches.gateway_lists;
@@ -177,36 +177,4 @@ async fn a_look_up_that_is_not_polled_while_it_asks_an_old_node_for_names_delays
         }
     }
     assert!(lists.load(Relaxed) > 0);
-}
-
-#[tokio::test]
-async fn watches_share_the_streams_of_an_old_node_and_move_on_when_it_is_upgraded() {
-    let (mut store, client) = start(false, TIMEOUT).await;
-    let directory = client.directory();
-    let contacts = |watch: usize| (0..50).map(move |contact| format!("user-{watch}-{contact:02}"));
-    let starts = (0..60).map(|number| directory.watch(contacts(number)));
-    let mut watches = try_join_all(starts).await.unwrap();
-    let mut last = directory.watch(["ann"]).await.unwrap();
-    last.set_users(["bob"]).await.unwrap();
-    assert_eq!(next_report(&mut last).await, "bob");
-    // Two streams in a row have more than 1,024 of the 3,002 users.
-    let streams = &store.shared.watches;
-    wait_until("replaced streams are closed", || streams.count_open_session_streams() <= 5).await;
-
-    for (number, watch) in watches.iter_mut().enumerate() {
-        for contact in contacts(number) {
-            assert_eq!(next_report(watch).await, contact);
-        }
-        log_in(&client, &format!("user-{number}-07")).await;
-        assert_eq!(next_report(watch).await, format!("user-{number}-07 at edge"));
-    }
-
-    store.kill();
-    store.shared.watches.is_new_release.store(true, Relaxed);
-    store.restart();
-    let streams = &store.shared.watches.presence_streams;
-    wait_until("the new stream is open", || !streams.lock().is_empty()).await;
-    log_in(&client, "bob").await;
-    tell(&store, WatchPresenceResponse { changed_users: vec!["bob".into()], ..Default::default() });
-    assert_eq!(next_report(&mut last).await, "bob at edge");
 }

@@ -93,7 +93,7 @@ mod tests {
         assert!(has_hot_key(&hot_in_its_shard, 0) && !has_hot_key(&hot_in_its_shard, 1));
         assert!(has_hot_key(&[load(0, 1_000, 990), load(1, 100, 1)], 1));
         assert!(!has_hot_key(&[load(0, 1_000, 300)], 0));
-        assert!(!has_hot_key(&[], 0), "nodes of 0.7.0 report no load");
+        assert!(!has_hot_key(&[], 0), "no node has reported its load");
     }
 
     #[test]

@@ -113,7 +113,6 @@ impl ClusterView {
             of_kind.map(|it| ProcessView::new(it.clone(), are_processes_current)).collect()
         };
         let mut store = StoreSummary::new(members, placement);
-        // Nodes of an earlier release do not say whether a messenger has run.
         store.has_messenger |= !reports.processes.is_empty();
         Self {
             store,

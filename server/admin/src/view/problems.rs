@@ -355,7 +355,7 @@ fn advise_on_silent_node(view: &ClusterView, node: &NodeView) -> (String, &'stat
             "Start it again. Otherwise its copies will be replaced in {}. If it cannot return, {drain}.",
             format_wait(*due_in_ms)
         ),
-        // The meta group elects its leader, or that runs release 0.6.0.
+        // The meta group elects its leader.
         None => {
             format!("Start it again. If it cannot return, add a node unless one is spare, {drain}.")
         }

@@ -1,7 +1,5 @@
 //! Decides which channel the push token of a device is for.
 
-use switchboard_api::NO_PUSH_TOKEN;
-
 use super::web_push::Subscription;
 
 /// The push token that a device has registered.
@@ -20,8 +18,7 @@ pub(super) enum PushToken {
 impl PushToken {
     /// Parses a token. `hosts` are the allowed push services.
     pub(super) fn parse(text: &str, hosts: &[String]) -> Self {
-        // A store of release 0.1 returns `NO_PUSH_TOKEN` for a device that wants no wake-ups.
-        if text.is_empty() || text == NO_PUSH_TOKEN {
+        if text.is_empty() {
             return Self::Missing;
         }
         let is_subscription = text.starts_with('{') && text.contains("\"endpoint\"");
@@ -60,7 +57,6 @@ mod tests {
         assert_eq!(parse(&token("https://127.0.0.1/admin")), PushToken::Refused);
         assert_eq!(parse("{\"endpoint\": 5}"), PushToken::Refused);
         assert_eq!(parse(""), PushToken::Missing);
-        assert_eq!(parse(NO_PUSH_TOKEN), PushToken::Missing);
         for text in ["apns:0011aabb", "{\"fcm\":\"token\"}", "https://not.a/subscription"] {
             assert_eq!(parse(text), PushToken::Webhook);
         }

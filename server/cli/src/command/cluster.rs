@@ -148,7 +148,7 @@ impl ClusterInitArgs {
 #[command(after_help = "Examples:
   switchboard cluster upgrade --dry-run      show the change, and nodes that prevent it
   switchboard cluster upgrade                to the newest format that a node supports
-  switchboard cluster upgrade --to 2 --output json
+  switchboard cluster upgrade --to 11 --output json
 
 Run this after every node has been restarted with the new release. An upgrade is final: nodes of
 an older release then refuse to start.")]
@@ -230,22 +230,7 @@ async fn list_events(
     {
         return Ok(events);
     }
-    match client.list_events().await {
-        Ok(events) => Ok(events),
-        Err(error) => ask_each_node(client).await.ok_or_else(|| {
-            CommandError::from(error).with_help("nodes keep events from release 0.6.0 on")
-        }),
-    }
-}
-
-/// During an upgrade, only some nodes have events.
-async fn ask_each_node(client: &Client) -> Option<Vec<ClusterEvent>> {
-    for node in client.shard_map().await.ok()?.nodes {
-        if let Some(events) = ask_node(client, &node.address).await {
-            return Some(events);
-        }
-    }
-    None
+    Ok(client.list_events().await?)
 }
 
 async fn ask_node(client: &Client, address: &str) -> Option<Vec<ClusterEvent>> {

@@ -4,14 +4,12 @@
 use std::time::Duration;
 
 use switchboard_api::v1::register_request::Kind;
-use switchboard_api::v1::{self, list_nodes_response, load_service_client::LoadServiceClient};
+use switchboard_api::v1::{self, list_nodes_response};
 use switchboard_output::CommandError;
 use switchboard_sdk::{Client, Error};
 use switchboard_store::view::{ClusterReports, ClusterView};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
-
-use super::store_client::channel;
 
 /// Timeout for listing the nodes. The node that receives the request waits about 3 s for the other
 /// nodes.
@@ -21,8 +19,6 @@ pub(super) const NODES_TIMEOUT: Duration = Duration::from_secs(5);
 const META_TIMEOUT: Duration = Duration::from_secs(1);
 /// The same for a command that asks only once, and should miss no alarm.
 const SINGLE_META_TIMEOUT: Duration = Duration::from_secs(3);
-/// Timeout for asking one node for the load. That node waits 2 s for the others.
-const LOAD_TIMEOUT: Duration = Duration::from_millis(2_400);
 
 /// The response or error of each request for one sample.
 #[derive(Debug, Clone)]
@@ -108,28 +104,8 @@ pub(super) async fn poll_once_with_load(client: &Client) -> PollResult {
 }
 
 async fn add_load(client: &Client, poll: impl Future<Output = PollResult>) -> PollResult {
-    let (result, load) = tokio::join!(poll, with_timeout(NODES_TIMEOUT, read_load(client)));
+    let (result, load) = tokio::join!(poll, with_timeout(NODES_TIMEOUT, client.read_load()));
     PollResult { load: Some(load), ..result }
-}
-
-/// During an upgrade, only some nodes know the call. Any of them reports on all nodes.
-async fn read_load(client: &Client) -> Result<v1::LoadReport, Error> {
-    match client.read_load().await {
-        Err(Error::Rejected { reason, .. }) if reason == "UNIMPLEMENTED" => {}
-        answer => return answer,
-    }
-    let nodes = client.shard_map().await?.nodes;
-    for node in &nodes {
-        let ask = async {
-            let channel = channel(&node.address, client.credentials()).await.ok()?;
-            LoadServiceClient::new(channel).get(v1::GetLoadRequest {}).await.ok()
-        };
-        if let Ok(Some(report)) = timeout(LOAD_TIMEOUT, ask).await {
-            return Ok(report.into_inner());
-        }
-    }
-    let message = "no node that answers records its load: upgrade the nodes".to_owned();
-    Err(Error::Rejected { reason: "UNIMPLEMENTED".to_owned(), message })
 }
 
 /// Polls at an interval until the receiver is dropped.

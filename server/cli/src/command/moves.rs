@@ -1,7 +1,6 @@
 //! Moves of replicas, as commands show them.
 
 mod follow;
-mod plans;
 mod progress;
 
 use std::collections::BTreeMap;
@@ -15,7 +14,6 @@ use switchboard_process::telemetry;
 use switchboard_sdk::Client;
 
 pub(super) use self::follow::{EndedMoves, PlacementGoal, ask_patiently, join_ids};
-pub(super) use self::plans::fetch_plan;
 pub(super) use self::progress::{MoveProgress, shard_bytes};
 
 /// A replica that moves between nodes. If `from` is 0, the shard gets an additional replica. If

@@ -17,7 +17,6 @@ pub(super) fn merge(reports: Vec<v1::LoadReport>) -> v1::LoadReport {
         all.clients.extend(report.clients);
         all.slow_calls.extend(report.slow_calls);
         all.silent_node_ids.extend(report.silent_node_ids);
-        all.old_node_ids.extend(report.old_node_ids);
     }
     v1::LoadReport {
         shards: merge_shards(all.shards),

@@ -83,28 +83,12 @@ fn a_tie_is_refused_by_name_until_it_ends() {
 }
 
 #[test]
-fn a_missing_id_and_another_cell_of_the_system_are_not_foreign() {
-    for answers in [
-        [member(""), member(""), member("")],
-        [member(""), member("x"), member("")],
-        [cell("x", "x"), cell("y", "x"), cell("z", "x")],
-    ] {
-        let mut choice = new_choice();
-        assert!(survey(&mut choice, answers).is_some());
-        assert_eq!(choice.report().members, ADDRESSES);
-        assert_eq!(choice.explain_foreign_addresses(), None);
-    }
-    assert_eq!(survey(&mut new_choice(), [cell("x", "x"), cell("y", "y"), Silent]), None);
-}
-
-#[test]
-fn a_client_learns_the_id_during_an_upgrade_and_keeps_it() {
+fn another_cell_of_the_system_is_not_foreign() {
     let mut choice = new_choice();
-    survey(&mut choice, [member(""), member(""), Silent]);
-    follow(&mut choice, "x", &["a:1", "b:1"]);
-    follow(&mut choice, "", &["a:1", "b:1"]);
-    choice.record("c:1", member("y"));
-    assert!(choice.is_foreign("c:1"));
+    assert!(survey(&mut choice, [cell("x", "x"), cell("y", "x"), cell("z", "x")]).is_some());
+    assert_eq!(choice.report().members, ADDRESSES);
+    assert_eq!(choice.explain_foreign_addresses(), None);
+    assert_eq!(survey(&mut new_choice(), [cell("x", "x"), cell("y", "y"), Silent]), None);
 }
 
 #[test]

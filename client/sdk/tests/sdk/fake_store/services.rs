@@ -5,7 +5,7 @@ use std::{pin::Pin, sync::Arc};
 
 use futures::{Stream, StreamExt as _, stream};
 use switchboard_api::v1::{
-    self, ItemStatus, cluster_service_server::ClusterService,
+    self, ItemStatus, access_service_server::AccessService, cluster_service_server::ClusterService,
     gateway_service_server::GatewayService, mailbox_service_server::MailboxService,
     session_service_server::SessionService, *,
 };
@@ -140,7 +140,6 @@ impl SessionService for StoreState {
                 epoch,
                 connected_at_ms: 1,
             };
-            self.watches.note_claim(&user, &session);
             let replaced = stored.sessions.insert(user, session);
             results.push(claim_response::Result { epoch, replaced, ..Default::default() });
         }
@@ -191,8 +190,8 @@ impl SessionService for StoreState {
         })))
     }
 
-    async fn watch(&self, request: Request<WatchRequest>) -> RpcResult<Self::WatchStream> {
-        Ok(Response::new(self.watches.open_session_stream(request.into_inner().users)))
+    async fn watch(&self, _: Request<WatchRequest>) -> RpcResult<Self::WatchStream> {
+        unimplemented()
     }
 }
 
@@ -205,7 +204,7 @@ fn locate_users(shared: &StoreState, request: &LocateRequest) -> LocateResponse 
     });
     shared.watches.located_users.fetch_add(request.users.len(), Ordering::Relaxed);
     let mut gateways = Vec::new();
-    if shared.watches.is_new_release.load(Ordering::Relaxed) {
+    if !shared.watches.omits_names.load(Ordering::Relaxed) {
         let name =
             |it: &GatewayInfo| GatewayName { gateway_id: it.gateway_id, name: it.name.clone() };
         gateways.extend(stored.gateways.iter().map(name));
@@ -215,6 +214,28 @@ fn locate_users(shared: &StoreState, request: &LocateRequest) -> LocateResponse 
         staleness_ms: request.read as u64,
         gateways,
         ..Default::default()
+    }
+}
+
+/// Everybody may write to everybody.
+#[tonic::async_trait]
+impl AccessService for StoreState {
+    async fn check(&self, request: Request<CheckAccessRequest>) -> RpcResult<CheckAccessResponse> {
+        let allowed = check_access_response::Result { status: ItemStatus::Ok.into() };
+        let results = vec![allowed; request.into_inner().items.len()];
+        Ok(Response::new(CheckAccessResponse { results }))
+    }
+
+    async fn change(&self, _: Request<ChangeAccessRequest>) -> RpcResult<ChangeAccessResponse> {
+        unimplemented()
+    }
+
+    async fn get(&self, _: Request<GetAccessRequest>) -> RpcResult<GetAccessResponse> {
+        unimplemented()
+    }
+
+    async fn charge(&self, _: Request<ChargeRequest>) -> RpcResult<ChargeResponse> {
+        unimplemented()
     }
 }
 

@@ -208,8 +208,7 @@ pub(in crate::command) fn shard_bytes(
     for status in nodes.iter().filter_map(|node| node.status.as_ref()) {
         for shard in &status.shards {
             let highest = bytes.entry(shard.shard).or_insert(0);
-            // Earlier releases report only the messages.
-            *highest = shard.data_bytes.max(shard.message_bytes).max(*highest);
+            *highest = shard.data_bytes.max(*highest);
         }
     }
     bytes

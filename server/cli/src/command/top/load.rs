@@ -38,9 +38,6 @@ pub(super) fn build_busiest_pane(sample: &ClusterSample) -> PaneContent {
 fn explain_gaps(sample: &ClusterSample) -> Vec<(String, &str)> {
     let mut gaps = Vec::from_iter(sample.faults.load.as_deref().map(|it| ("-".to_owned(), it)));
     if let Some(load) = &sample.load {
-        for node in &load.old_node_ids {
-            gaps.push((format!("node {node}"), "its release records no load: upgrade it"));
-        }
         for node in &load.silent_node_ids {
             gaps.push((format!("node {node}"), "it does not answer"));
         }

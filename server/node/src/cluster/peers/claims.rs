@@ -65,14 +65,10 @@ pub(crate) struct OwnCluster {
 
 impl OwnCluster {
     /// The reason that a node of the cluster `other_id` gets. Every release shows it as an alarm.
-    pub(crate) fn explain_refusal(
-        &self,
-        other_id: ClusterId,
-        other: Option<&ClusterSummary>,
-    ) -> String {
+    pub(crate) fn explain_refusal(&self, other_id: ClusterId, other: &ClusterSummary) -> String {
         format!(
             "the called node belongs to {}, and the calling node to {}. {TWO_CLUSTERS_ADVICE}",
-            describe_cluster(self.id, Some(&self.summary)),
+            describe_cluster(self.id, &self.summary),
             describe_cluster(other_id, other),
         )
     }
@@ -101,8 +97,7 @@ pub(crate) struct RefusedCall {
     pub(crate) at: Instant,
     /// True if the caller has a member with this node's id at this address.
     pub(crate) claims_address: bool,
-    /// `None` if the caller runs release 0.6.0 or an earlier one.
-    pub(crate) summary: Option<ClusterSummary>,
+    pub(crate) summary: ClusterSummary,
 }
 
 /// The calling nodes of one cluster.
@@ -113,18 +108,14 @@ struct CallingCluster {
 
 impl CallingCluster {
     fn summaries(&self) -> impl Iterator<Item = &ClusterSummary> {
-        self.calls.values().filter_map(|call| call.summary.as_ref())
+        self.calls.values().map(|call| &call.summary)
     }
 
     fn claims_address(&self) -> bool {
         self.calls.values().any(|call| call.claims_address)
     }
 
-    /// Earlier releases do not tell. Two of their nodes are a majority of the usual three.
     fn has_majority(&self) -> bool {
-        if self.summaries().next().is_none() {
-            return self.calls.len() >= 2;
-        }
         self.summaries().any(|summary| summary.has_majority)
     }
 
@@ -138,8 +129,8 @@ impl CallingCluster {
         };
         format!(
             "this node belongs to {}, but {} calls it from {}. {majority}. {TWO_CLUSTERS_ADVICE}",
-            describe_cluster(own.id, Some(&own.summary)),
-            describe_cluster(id, newest),
+            describe_cluster(own.id, &own.summary),
+            describe_cluster(id, newest.unwrap_or(&ClusterSummary::default())),
             nodes.join(", "),
         )
     }
@@ -203,10 +194,9 @@ impl RefusedCallers {
 }
 
 /// The time has no seconds, because a refused node logs each new wording.
-fn describe_cluster(id: ClusterId, summary: Option<&ClusterSummary>) -> String {
-    let is_restored = summary.is_some_and(|summary| summary.is_restored);
-    let kind = if is_restored { "the restored cluster" } else { "the cluster" };
-    let last_write = match summary.map_or(0, |summary| summary.last_write_ms) {
+fn describe_cluster(id: ClusterId, summary: &ClusterSummary) -> String {
+    let kind = if summary.is_restored { "the restored cluster" } else { "the cluster" };
+    let last_write = match summary.last_write_ms {
         0 => "unknown".to_owned(),
         unix_ms => format_date((unix_ms / 1_000).cast_signed()),
     };
@@ -214,7 +204,7 @@ fn describe_cluster(id: ClusterId, summary: Option<&ClusterSummary>) -> String {
 }
 
 fn describe_node(node: NodeId, call: &RefusedCall) -> String {
-    let address = call.summary.as_ref().map_or("", |summary| &summary.address);
+    let address = &call.summary.address;
     if (1..=CALLER_ADDRESS_BYTES_MAX).contains(&address.len()) {
         format!("node {node} at {}", address.escape_debug())
     } else {
@@ -230,13 +220,9 @@ mod tests {
     /// 2027-01-15 08:00 UTC
     const MORNING_MS: u64 = 1_800_000_000_000;
 
-    fn call_of_earlier_release(at: Instant) -> RefusedCall {
-        RefusedCall { at, claims_address: true, summary: None }
-    }
-
     fn call(at: Instant, has_majority: bool) -> RefusedCall {
         let summary = ClusterSummary { has_majority, ..Default::default() };
-        RefusedCall { summary: Some(summary), ..call_of_earlier_release(at) }
+        RefusedCall { at, claims_address: true, summary }
     }
 
     fn find_claim_when_restored(callers: &RefusedCallers) -> Option<AddressClaim> {
@@ -265,19 +251,6 @@ mod tests {
     }
 
     #[test]
-    fn two_nodes_of_an_earlier_release_count_as_a_majority_unless_a_newer_one_denies_it() {
-        let now = Instant::now();
-        let mut callers = RefusedCallers::default();
-        callers.record_node(OLD, 2, call_of_earlier_release(now));
-        callers.record_node([0xbb; 16], 3, call_of_earlier_release(now));
-        assert_eq!(find_claim_when_restored(&callers), None, "the nodes are of two clusters");
-        callers.record_node(OLD, 3, call_of_earlier_release(now));
-        assert_eq!(find_claim_when_restored(&callers), Some(AddressClaim::Member));
-        callers.record_node(OLD, 4, call(now, false));
-        assert_eq!(find_claim_when_restored(&callers), None);
-    }
-
-    #[test]
     fn a_cluster_that_means_another_node_id_claims_nothing() {
         let mut callers = RefusedCallers::default();
         let call = RefusedCall { claims_address: false, ..call(Instant::now(), true) };
@@ -291,7 +264,7 @@ mod tests {
         let mut callers = RefusedCallers::default();
         for (node, last_write_ms) in [(2, MORNING_MS + 60_000), (3, MORNING_MS)] {
             let address = format!("old-{node}:7400");
-            let summary = Some(ClusterSummary { address, last_write_ms, ..Default::default() });
+            let summary = ClusterSummary { address, last_write_ms, ..Default::default() };
             callers.record_node(OLD, node, RefusedCall { at, claims_address: true, summary });
         }
         let last_write_ms = MORNING_MS + 3_600_000;
@@ -306,7 +279,7 @@ mod tests {
             hex(&OLD)
         );
         assert_eq!(callers.explain_clusters(&own), [expected]);
-        let refusal = own.explain_refusal(OLD, None);
+        let refusal = own.explain_refusal(OLD, &ClusterSummary::default());
         assert!(refusal.contains(&restored) && refusal.contains("last write unknown"), "{refusal}");
     }
 

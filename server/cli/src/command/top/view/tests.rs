@@ -99,11 +99,10 @@ fn a_store_without_a_messenger_shows_nothing_of_it() {
 #[test]
 fn the_load_names_the_nodes_that_it_lacks_and_its_keys_stay_text() {
     let mut load = load_with_hot_key("a\u{202e}b");
-    load.old_node_ids.push(2);
     load.silent_node_ids.push(3);
     let result = PollResult { load: Some(Ok(load)), ..poll_result(1, &three_nodes()) };
     let text = draw_text(&mut view_of([result]), 160, 40);
-    for part in ["its release records no load", "it does not answer", "a\u{fffd}b"] {
+    for part in ["it does not answer", "a\u{fffd}b"] {
         assert!(text.contains(part), "{part} is missing:\n{text}");
     }
 }
