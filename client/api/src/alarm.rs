@@ -129,7 +129,7 @@ alarms! {
     /// Replicas [cannot leave](../operations/resize.md#lost-copies-come-back) a lost or draining
     /// node. Or so many nodes are silent that the cluster suspects the network, and replaces none.
     PLACEMENT = "placement", [store], Warning;
-    /// Another node refuses this node's calls. One of the two has lost its disk, has a wrong
+    /// The handshake with another node fails. One of the two has lost its disk, has a wrong
     /// `node_id`, was removed, or belongs to
     /// [another cluster](../operations/backup.md#two-clusters-meet).
     REFUSED = "refused", [store], Warning;

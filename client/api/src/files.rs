@@ -8,8 +8,6 @@ pub const CHUNK_BYTES: usize = 120 * 1024;
 pub const CHUNK_TAG_BYTES: usize = 16;
 /// A full chunk as the servers see it.
 pub const SEALED_CHUNK_BYTES: usize = CHUNK_BYTES + CHUNK_TAG_BYTES;
-/// From this storage format on, gateways store chunks in packs, and reports keep their files.
-pub const FORMAT_FILE_PACKS: u32 = 6;
 /// The parts that the backup index of a user can name.
 pub const BACKUP_PARTS_MAX: usize = 3_500;
 

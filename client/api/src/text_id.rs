@@ -6,16 +6,14 @@ use sha2::{Digest as _, Sha256};
 /// The longest such id.
 pub const BYTES_MAX: usize = 256;
 
-/// Returns a UUID of version 8. With the `recipient`, one text can be used for several users even in a
-/// store of format 3, which recognises a repeat by sender and id alone.
+/// Returns a UUID of version 8. The recipient is part of it, and must stay so: a repeat may come
+/// through another release.
 #[must_use]
-pub fn derive_message_id(text: &str, recipient: Option<&[u8]>) -> [u8; 16] {
+pub fn derive_message_id(text: &str, recipient: &[u8]) -> [u8; 16] {
     let mut sha256 = Sha256::new();
-    if let Some(recipient) = recipient {
-        // The length makes the boundary between the recipient and the text unambiguous.
-        sha256.update((recipient.len() as u64).to_le_bytes());
-        sha256.update(recipient);
-    }
+    // The length makes the boundary between the recipient and the text unambiguous.
+    sha256.update((recipient.len() as u64).to_le_bytes());
+    sha256.update(recipient);
     sha256.update(text);
     let mut id = [0; 16];
     id.copy_from_slice(&sha256.finalize()[..16]);

@@ -23,6 +23,7 @@ use crate::{
         api_keys::ApiKeys, cells::CellCommands, founding::PeerAnswer, members::Members,
         read_points::ReadPoints, upgrade::Upgrades,
     },
+    format_rise::FormatRise,
     history::HistoryKeeper,
     inspection::{
         backup_schedule::backup_event, comparison::ReplicaComparison,
@@ -59,6 +60,7 @@ pub struct Admin {
     pub(crate) backups: Arc<Backups>,
     pub(crate) cells: Arc<CellCommands>,
     pub(crate) upgrades: Arc<Upgrades>,
+    format_rise: Arc<FormatRise>,
     /// The keys of back ends.
     pub api_keys: Arc<ApiKeys>,
     pub move_steps: Arc<MoveSteps>,
@@ -94,6 +96,7 @@ impl Admin {
         let backups = Backups::new(replicas, &node.values, &read_points, shutdown);
         let cells = CellCommands::new(replicas, forwarder, &read_points);
         let upgrades = Upgrades::new(replicas, forwarder, &read_points, &statuses);
+        let format_rise = FormatRise::new(replicas, &read_points, &upgrades);
         let api_keys = ApiKeys::new(replicas, forwarder);
         let move_steps = MoveSteps::new(replicas, peers);
         let host = ServerHost::new(node, &statuses, &move_steps);
@@ -135,6 +138,7 @@ impl Admin {
             backups,
             cells,
             upgrades,
+            format_rise,
             api_keys,
             move_steps,
             placement,
@@ -201,6 +205,12 @@ impl Admin {
     /// cluster must begin with the data of an embedded store.
     pub fn begin_founding(&self, needs_import: bool) {
         self.members.begin_founding(needs_import);
+    }
+
+    /// Lets the node raise a format that is no longer served. That ends the way back to older releases,
+    /// so call it when the start can no longer be refused.
+    pub fn allow_format_rise(&self) {
+        self.shutdown.background().start("format_rise", self.format_rise.clone(), FormatRise::run);
     }
 
     /// Asks another node for its identity. It need not be a member.

@@ -32,6 +32,7 @@ pub mod backup_file;
 mod bootstrap;
 mod cluster;
 pub mod errors;
+mod format_rise;
 mod history;
 mod inspection;
 pub mod limits;

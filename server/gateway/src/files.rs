@@ -30,10 +30,7 @@ use std::{
     env,
     io::{self, ErrorKind},
     path::PathBuf,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -43,9 +40,7 @@ use prost::Message as _;
 use switchboard_api::{
     alarm,
     device::v1::{FileRequest, FileResponse, file_request::Operation, file_response::Outcome},
-    files::{
-        BACKUP_PARTS_MAX, FILE_BYTES_MAX, FORMAT_FILE_PACKS, SEALED_CHUNK_BYTES, sealed_bytes,
-    },
+    files::{BACKUP_PARTS_MAX, FILE_BYTES_MAX, SEALED_CHUNK_BYTES, sealed_bytes},
     v1::{ValueRef, ValueWrite},
 };
 use switchboard_sdk::{Client, Lane, PerLane};
@@ -83,8 +78,6 @@ pub(crate) struct FileService {
     sign_ins: SignIns,
     held: HeldPacks,
     health: StorageHealth,
-    /// True once the cluster is known to have the format for packs.
-    writes_packs: AtomicBool,
     retention: Duration,
     /// How long a backup of the store keeps its files.
     backup_life: Duration,
@@ -110,7 +103,6 @@ impl FileService {
             sign_ins: SignIns::default(),
             held: HeldPacks::default(),
             health: StorageHealth::default(),
-            writes_packs: false.into(),
             retention: Duration::from_secs(86_400) * config.retention_days,
             backup_life: Duration::from_secs(86_400) * config.backup_days,
             slots: PerLane::new(|_| Semaphore::new(FILE_REQUESTS_IN_FLIGHT_MAX)),
@@ -191,15 +183,6 @@ impl FileService {
         chunk
     }
 
-    /// Gateways of release 0.3 cannot read packs. An upgrade replaces them before it raises the format.
-    async fn may_write_packs(&self) -> Result<bool, FileRequestError> {
-        if !self.writes_packs.load(Ordering::Relaxed) {
-            let format = self.records.client.shard_map().await?.format_active;
-            self.writes_packs.fetch_or(format >= FORMAT_FILE_PACKS, Ordering::Relaxed);
-        }
-        Ok(self.writes_packs.load(Ordering::Relaxed))
-    }
-
     /// Returns a byte for each chunk, which is 1 if the chunk is durable.
     async fn create(&self, name: &FileName, bytes: u64) -> Result<Bytes, FileRequestError> {
         if !(1..=sealed_bytes(FILE_BYTES_MAX)).contains(&bytes) {
@@ -238,7 +221,7 @@ impl FileService {
         if rest == 0 || data.len() as u64 != rest.min(SEALED_CHUNK_BYTES as u64) {
             return Err(FileRequestError::Invalid("the chunk does not fit the size of the file"));
         }
-        if may_hold && self.may_write_packs().await? {
+        if may_hold {
             let count = bytes.div_ceil(SEALED_CHUNK_BYTES as u64) as u32;
             return self.hold_chunk(name, index, count, data).await;
         }
@@ -378,7 +361,6 @@ impl FileService {
     /// Marks the storage as that of this cluster, once this gateway has put a file into it.
     async fn mark_used_storage(&self) -> Result<(), FileRequestError> {
         if self.records.has_admitted.load(Ordering::Relaxed)
-            && self.may_write_packs().await?
             && self.find_owner().await? == StorageOwner::Unknown
         {
             self.mark_unless_restored().await?;

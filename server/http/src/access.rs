@@ -25,7 +25,6 @@ use crate::{
 pub(crate) async fn describe(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
     let user = request.user()?;
     let after_user = request.cursor(1..=USER_BYTES_MAX)?.unwrap_or_default();
-    api.store.replicas.check_format_supports_access()?;
     let request = v1::GetAccessRequest { user: user.clone(), after_user };
     let store = &*api.store;
     let page = store.forwarder.hold(UserLeader(&user), request, HoldRule::REPEAT, PATIENCE, store);
@@ -82,7 +81,6 @@ pub(crate) async fn change_settings(api: Arc<HttpApi>, request: ApiRequest) -> A
     let policy = policy.map(|name| name as i32);
     let item = Item { user, policy, budget_factor, ..Item::default() };
     validate::access_change(&item).map_err(|fault| ProblemDetails::invalid(&fault))?;
-    store.replicas.check_format_supports_access()?;
     let policy = policy.map(|_| item.policy().as_str_name());
     let caller = request.caller.describe(&store.replicas);
     tracing::info!(caller, policy, budget_factor, "request to change settings of a user");
@@ -161,7 +159,6 @@ pub(crate) async fn change_pairs(api: Arc<HttpApi>, request: ApiRequest) -> ApiR
         }
         problems.push(fault.as_ref().map(ProblemDetails::invalid));
     }
-    api.store.replicas.check_format_supports_access()?;
     let caller = request.caller.describe(&api.store.replicas);
     tracing::info!(caller, pairs = problems.len(), "request to change access lists");
     let store = &api.store;

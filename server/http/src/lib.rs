@@ -52,7 +52,6 @@ use self::{
     body::{RequestBody, read_body},
     caller::{LOCAL_PREFIX, WrongKeyCounter},
     load::AnsweredRequest,
-    messages::UuidRecipients,
 };
 
 pub use self::{
@@ -75,7 +74,6 @@ pub type ApiResult = Result<Value, ProblemDetails>;
 pub struct HttpApi {
     values: Arc<NodeValues>,
     store: Arc<Messaging>,
-    uuid_recipients: UuidRecipients,
 }
 
 /// Checks the caller and the size of every request, and bounds its memory and time.
@@ -98,11 +96,7 @@ pub fn http_router(
     local_access: LocalAccess,
     further_routes: Vec<BoundRoute>,
 ) -> Router {
-    let api = Arc::new(HttpApi {
-        values: values.clone(),
-        store: store.clone(),
-        uuid_recipients: UuidRecipients::default(),
-    });
+    let api = Arc::new(HttpApi { values: values.clone(), store: store.clone() });
     let guard = Arc::new(RequestGuard {
         replicas: store.replicas.clone(),
         health: store.health.clone(),
@@ -191,6 +185,10 @@ impl RequestGuard {
             return Err(out_of_service(&reason, Some(RETRY_AFTER)).into());
         }
         let began_at = Instant::now();
+        if route.needs_service {
+            self.health.hold_during_rise(limits::API_HOLD_MAX).await?;
+            self.replicas.check_serving()?;
+        }
         let answer = answer_within_budget(route, request, account);
         let answer = tokio::select! {
             biased;

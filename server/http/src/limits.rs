@@ -13,9 +13,6 @@ pub const API_REQUEST_BYTES_MAX: usize = 512 << 10;
 pub(crate) const API_VALUE_REQUEST_BYTES_MAX: usize = 7 * limits::VALUE_BYTES_MAX;
 /// Maximum length of a message id supplied by a back end, in bytes.
 pub const REQUEST_ID_BYTES_MAX: usize = switchboard_api::text_id::BYTES_MAX;
-/// For how many UUIDs in the `id` of a message a node remembers the recipient. Each takes about 60
-/// bytes.
-pub(crate) const UUID_RECIPIENTS_MAX: usize = 200_000;
 /// Maximum number of pairs in one change of access lists. A pair has up to two items.
 pub(crate) const API_PAIRS_MAX: usize = limits::ITEMS_PER_BATCH_MAX / 2;
 /// The longest pause in a body.

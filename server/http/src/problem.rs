@@ -166,13 +166,6 @@ impl ProblemDetails {
         Self::new(StatusCode::BAD_REQUEST, reasons::UNKNOWN_PARAMETER, detail)
     }
 
-    pub(crate) fn uuid_in_use() -> Self {
-        let detail = "a message with this `id` was stored before, and does not wait for this \
-                      recipient. If it was for this recipient, it has arrived or expired. If it \
-                      was for another, send this one with another `id`";
-        Self::new(StatusCode::CONFLICT, reasons::ID_IN_USE, detail)
-    }
-
     pub(crate) fn invalid_base64(field: &str, error: &base64::DecodeError) -> Self {
         let detail = format!("`{field}` is not valid base64: {error}");
         Self::new(StatusCode::BAD_REQUEST, reasons::INVALID_BASE64, detail)

@@ -31,7 +31,6 @@ const REPORT_SHARDS_IN_FLIGHT_MAX: usize = 4;
 pub(crate) async fn list(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
     let cursor = request.cursor(MESSAGE_ID_BYTES + 1..=MESSAGE_ID_BYTES + USER_BYTES_MAX)?;
     let shards = api.store.replicas.shard_count().ok_or_else(errors::not_initialized)?;
-    api.store.replicas.check_format_supports_access()?;
     let first = cursor.map_or_else(v1::ListReportsRequest::default, |mut after_id| {
         let after_reporter = after_id.split_off(MESSAGE_ID_BYTES);
         v1::ListReportsRequest {
@@ -102,7 +101,6 @@ pub(crate) async fn remove(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult 
     let store = &api.store;
     let reporter = request.user()?;
     let id = request.report_id()?;
-    store.replicas.check_format_supports_access()?;
     let caller = request.caller.describe(&store.replicas);
     tracing::info!(caller, report = %id, "request to remove a report");
     let request = v1::RemoveReportRequest {

@@ -76,10 +76,6 @@ pub(crate) async fn read_device_list(
     store: &Messaging,
     user: &bytes::Bytes,
 ) -> Result<v1::DevicesResponse, tonic::Status> {
-    // Nodes of an earlier release do not know the request, and no user has a list then.
-    if store.replicas.check_format_supports_keys().is_err() {
-        return Ok(v1::DevicesResponse::default());
-    }
     let request = v1::DevicesRequest { user: user.clone() };
     store.forwarder.hold(UserLeader(user), request, HoldRule::REPEAT, PATIENCE, store).await
 }
@@ -123,7 +119,6 @@ pub(crate) async fn remove_device(api: Arc<HttpApi>, request: ApiRequest) -> Api
 }
 
 async fn revoke_logins(api: &HttpApi, to_revoke: DeviceRef) -> ApiResult {
-    api.store.revocations.check_revocations_possible()?;
     let request = v1::RevokeRequest { devices: vec![to_revoke], request_id: new_request_id() };
     let result = ask_leader(&api.store, request).await?;
     match result.status() {
@@ -142,7 +137,6 @@ async fn revoke_logins(api: &HttpApi, to_revoke: DeviceRef) -> ApiResult {
 /// Removes all stored data of a user.
 pub(crate) async fn erase(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
     let user = request.user()?;
-    api.store.revocations.check_revocations_possible()?;
     let request = v1::EraseRequest { users: vec![user], request_id: new_request_id() };
     let result = ask_leader(&api.store, request).await?;
     match result.status() {

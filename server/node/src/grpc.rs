@@ -129,6 +129,7 @@ pub fn build_grpc_server(
     rpcs.extend(further_rpcs);
     let interceptor = measure_calls(store.shutdown.clone());
     let member_interceptor = refuse_after_removal(store.peers.clone(), interceptor.clone());
+    let client_interceptor = hold_during_rise(store, interceptor.clone());
     let mut health_names = BTreeSet::new();
     for rpc in &mut rpcs {
         let (service, _) = split_path(rpc.permission.path);
@@ -139,9 +140,13 @@ pub fn build_grpc_server(
         rpc.needs_service = CLIENT_SERVICES.contains(&service)
             && !SERVED_DURING_OUTAGES.contains(&rpc.permission.path);
         if !INTERNAL_SERVICES.contains(&service) {
-            let needs_membership = !CLIENT_SERVICES.contains(&service)
-                && !SERVED_AFTER_REMOVAL.contains(&rpc.permission.path);
-            let chosen = if needs_membership { &member_interceptor } else { &interceptor };
+            let chosen = if CLIENT_SERVICES.contains(&service) {
+                &client_interceptor
+            } else if SERVED_AFTER_REMOVAL.contains(&rpc.permission.path) {
+                &interceptor
+            } else {
+                &member_interceptor
+            };
             rpc.interceptor = Some(chosen.clone());
             health_names.insert(service);
         }
@@ -155,21 +160,38 @@ pub fn build_grpc_server(
     GrpcServer::new(rpcs, options, readiness, accepted).with_budget(&store.budget)
 }
 
+/// Puts the calls of clients behind [the gate](crate::NodeHealth::hold_during_rise).
+fn hold_during_rise(store: &StoreNode, next: Interceptor) -> Interceptor {
+    let replicas = store.replicas.clone();
+    let health = store.health.clone();
+    Arc::new(move |rpc, patience, call| {
+        if !replicas.is_rising() {
+            return next(rpc, patience, call);
+        }
+        let health = health.clone();
+        let held = async move {
+            health.hold_during_rise(patience.hold_max.unwrap_or(limits::HOLD_MAX)).await?;
+            call.await
+        };
+        next(rpc, patience, Box::pin(held))
+    })
+}
+
 /// Sends operators on to a member, because a removed node would answer from its outdated state.
 fn refuse_after_removal(peers: Arc<PeerNodes>, next: Interceptor) -> Interceptor {
-    Arc::new(move |rpc, call| {
+    Arc::new(move |rpc, patience, call| {
         if peers.is_removed() {
             let refusal = out_of_service(REMOVED, Some(limits::RETRY_AFTER));
-            return next(rpc, Box::pin(async { Err(refusal) }));
+            return next(rpc, patience, Box::pin(async { Err(refusal) }));
         }
-        next(rpc, call)
+        next(rpc, patience, call)
     })
 }
 
 /// Counts and times calls, and makes a shutdown wait for them. A call counts until its response
 /// begins. A streaming response runs in a separate task, and the shutdown waits for that task too.
 fn measure_calls(shutdown: Shutdown) -> Interceptor {
-    Arc::new(move |rpc, call| {
+    Arc::new(move |rpc, _, call| {
         let call = measure_call(rpc, shutdown.hold(), call);
         Box::pin(async move { call.await.map_err(errors::unreadable_request) })
     })

@@ -51,7 +51,7 @@ pub use self::{
         peers::{
             PeerNodes,
             claims::AddressClaim,
-            handshake::{HandshakeError, PROTOCOL, reported_formats},
+            handshake::{HandshakeError, PROTOCOL, check_formats, reported_formats},
             membership::{Membership, MembershipFileError},
         },
         replicas::{

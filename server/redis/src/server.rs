@@ -21,7 +21,9 @@ use switchboard_api::v1::{
     CountSubscriptionsRequest,
     tell_clients_request::{News, Publication},
 };
-use switchboard_node::{ChannelPrefixes, RedisPort, StoreNode, SubscriptionCounts, hex};
+use switchboard_node::{
+    ChannelPrefixes, RedisPort, StoreNode, SubscriptionCounts, ValueCallError, hex,
+};
 use switchboard_process::{budget::ClientAccount, connections::PortLimit};
 use tokio::sync::Semaphore;
 
@@ -36,12 +38,14 @@ use self::{
 use crate::{
     RespReply,
     keyspace::NAMESPACES,
+    limits::HOLD_MAX,
     limits::{
         RESP_COMMAND_BYTES_MAX, RESP_NAME_MEMORY_DIVISOR, RESP_RUNNING_SCRIPTS_MAX,
         RESP_SCRIPT_BYTES_MAX, RESP_SCRIPT_MEMORY_DIVISOR,
     },
     notices::Notice,
     replies::encode_reply,
+    results::RespResult,
 };
 
 /// Clients choose their commands by this version. It is the first with `CLIENT SETINFO`.
@@ -157,6 +161,13 @@ impl RespServer {
             totals: RespTotals::default(),
             stats,
         })
+    }
+
+    /// Fails if the node has no cluster, or if that does not serve in time.
+    pub(crate) async fn hold_during_rise(&self) -> RespResult<()> {
+        let held = self.store.health.hold_during_rise(HOLD_MAX).await;
+        let checked = held.and_then(|()| self.store.replicas.check_serving());
+        checked.map_err(|status| ValueCallError::from(status).into())
     }
 
     /// The longest reply. It is in memory twice while it is built and sent.

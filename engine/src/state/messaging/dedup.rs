@@ -39,7 +39,7 @@ use id_table::IdTable;
 use crate::{
     budget::count_record,
     command::{DeviceId, Enqueue, Rules},
-    format::FORMAT_LISTED_DEVICES,
+    format::replayed::FORMAT_LISTED_DEVICES,
     limits::{DEDUP_SLICES, DEDUP_SWEEP_ENTRY, DEDUP_SWEEP_ID},
 };
 

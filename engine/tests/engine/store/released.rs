@@ -3,13 +3,14 @@
 use std::{path::Path, sync::Arc};
 
 use switchboard_engine::internal::{
-    Enqueue, FORMAT_NEWEST, FORMAT_OLDEST_SERVED,
+    Command, Enqueue, EntryBuilder, EntryPayload, FORMAT_NEWEST, FORMAT_OLDEST_SERVED,
     fs::{Files as _, sim::SimFiles, write_atomic},
-    log::WriterMode,
+    log::{Log, LogId, Record, WriterMode},
+    owner::STORE_GROUP,
     store_format,
 };
 use switchboard_engine::{
-    ALL_DEVICES, CommandStatus, DeviceId, Durability, ManualClock, Options, Store,
+    ALL_DEVICES, AppendError, CommandStatus, DeviceId, Durability, ManualClock, Options, Store,
     internal::StoreCommands as _,
 };
 
@@ -187,11 +188,28 @@ fn a_crash_at_any_step_of_the_rise_loses_nothing() {
     }
 }
 
+/// Appends ticks, as the old release would have, until the files have no room left either.
+fn fill_disk(disk: &SimFiles, options: &Options) {
+    let log = Log::open(options.files.clone(), Path::new(COPY), options.log.clone()).unwrap();
+    disk.set_capacity(Some(disk.used()));
+    let last = log.group_state(STORE_GROUP).last.unwrap();
+    let mut tick = EntryBuilder::new(START_MS);
+    tick.push(&Command::Tick).unwrap();
+    let payload = EntryPayload::Commands(tick.finish());
+    for index in last.index + 1.. {
+        let log_id = LogId::new(last.term, index);
+        let entry = Record::Entry { group: STORE_GROUP, log_id, payload: payload.clone() };
+        if let Err(error) = log.append_wait(vec![entry]) {
+            return assert!(matches!(error, AppendError::DiskFull { .. }), "{error}");
+        }
+    }
+}
+
 #[test]
 fn on_a_full_disk_an_old_store_is_read_and_rises_before_its_first_write() {
     let root = unpack_stores("0.3");
     let (disk, options) = copy_to_disk(root.path(), 1);
-    disk.set_capacity(Some(disk.used()));
+    fill_disk(&disk, &options);
     let operations = disk.operations();
     let old_format = read_format(&options);
     assert!(old_format < FORMAT_OLDEST_SERVED);

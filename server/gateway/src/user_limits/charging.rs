@@ -81,7 +81,7 @@ async fn send_in_lane(limits: &UserLimits, client: &Client, mut items: Vec<Item>
             recipients <= CHARGE_BATCH_RECIPIENTS_MAX
         });
         let batch = items.split_off(items.len() - fitting.count());
-        // A store before format 5 rejects the call. Each gateway then limits users by itself.
+        // If the call fails, each gateway limits users by itself.
         let mut results = client.charge(batch.clone()).await.unwrap_or_default().into_iter();
         for Item { user, recipients, .. } in batch {
             let result = results.next();

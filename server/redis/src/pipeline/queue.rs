@@ -46,8 +46,7 @@ impl QueuedStep {
         let has_no_shard =
             placement.shards > 1 && self.step.may_write() && self.step.keys().next().is_none();
         let fits = || {
-            placement.has_executors
-                && !has_no_shard
+            !has_no_shard
                 && (self.size <= SHORT_STEP_BYTES_MAX || self.step.fits_one_entry(placement))
                 && placement.can_join(self.step.keys())
         };

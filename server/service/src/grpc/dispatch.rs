@@ -233,7 +233,8 @@ impl StreamingService<Bytes> for PermittedCall {
             None => Box::pin(handled),
         };
         if let Some(interceptor) = &self.rpc.interceptor {
-            call = interceptor(split_path(self.rpc.permission.path).1, call);
+            let (_, method) = split_path(self.rpc.permission.path);
+            call = interceptor(method, self.caller.patience, call);
         }
         call.map_ok(Response::new)
     }

@@ -18,7 +18,7 @@ use switchboard_transport::IncomingMessages;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::Caller;
+use super::{Caller, Patience};
 use crate::{CertificateRole, limits::GRPC_REQUEST_BYTES_DEFAULT};
 
 /// Declares the rpcs of a server, each with the roles that may call it and with its handler.
@@ -113,7 +113,8 @@ pub enum BudgetRule {
 }
 
 /// Gets the name of an rpc's method and a call that has not started. Returns the wrapped call.
-pub type Interceptor = Arc<dyn Fn(&'static str, PendingCall) -> PendingCall + Send + Sync>;
+pub type Interceptor =
+    Arc<dyn Fn(&'static str, Patience, PendingCall) -> PendingCall + Send + Sync>;
 
 /// A call whose response has not begun.
 pub type PendingCall = BoxFuture<'static, Result<OutgoingResponses, Status>>;

@@ -248,7 +248,7 @@ async fn the_alarm_of_a_refusal_ends_when_the_node_is_accepted() {
     retry_unavailable(async || nodes.stores[0].cluster.add_node(add.clone()).await).await;
     let mut is_refused = async || {
         let alarms = new.cluster.status(v1::StatusRequest {}).await.unwrap().into_inner().alarms;
-        alarms.iter().any(|it| it.contains("node 2 refuses this node"))
+        alarms.iter().any(|it| it.contains("the handshake with node 2 fails"))
     };
 
     let second = stop(&mut nodes, 1).await;

@@ -3,15 +3,13 @@
 use bytes::Bytes;
 use switchboard_api::{
     limits::{RESPONSE_BYTES_MAX, VALUE_KEY_BYTES_MAX},
-    v1::{self, ValueKind, ValueRef, ValueWrite},
+    v1::{self, ValueRef},
 };
 use switchboard_harness::RespClient;
-use switchboard_store::StoreConfig;
 
 use crate::{
     cluster::TestStores,
-    harness::{config, start_configured},
-    resp_steps::{BEFORE_STEPS, split, start_with},
+    resp_steps::{split, start_with},
     values::connect,
 };
 
@@ -123,35 +121,5 @@ async fn a_token_of_some_kib_is_kept_as_a_key_and_listed_in_pages_that_fit() {
     assert!(listed == keys);
     let range = sdk.values().in_namespace("1").range(&keys[598][..].., 5).await.unwrap();
     assert!(range.iter().map(|value| value.key()).eq(keys[598..].iter().map(String::as_bytes)));
-    store.server.shutdown().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn sorted_sets_and_long_keys_wait_for_the_upgrade() {
-    let (dir, store) = start_with(|config| config.formats = BEFORE_STEPS).await;
-    let key = "k".repeat(1_025);
-    let steps = format!(
-        "ZADD z 1 a => -ERR a sorted set needs storage format 7: run `switchboard cluster upgrade`
-         SET {key} 1 => -ERR a key above 1 KiB needs storage format 7
-         DEL {key} => -ERR a key above 1 KiB needs storage format 7
-         SADD z a => 1
-         EVAL \"redis.call('del', 'z') redis.call('zadd', 'z', 1, 'a')\" 1 z => -ERR a sorted set needs
-         ZCARD other => 0"
-    );
-    RespClient::connect(&store).await.expect(&steps).await;
-    let data = [&b"\x01a\x08"[..], &1_f64.to_le_bytes()].concat();
-    let put = ValueWrite {
-        kind: ValueKind::SortedSet.into(),
-        ..ValueWrite::put(ValueRef::new("z"), data)
-    };
-    let refusal = connect(&store).write_value(put.clone()).await.unwrap_err().to_string();
-    assert!(refusal.contains("cluster upgrade"), "{refusal}");
-    store.server.shutdown().await;
-
-    let store = start_configured(StoreConfig { shards: 1, ..config(dir.path()) }).await.unwrap();
-    connect(&store).upgrade(v1::UpgradeRequest::default()).await.unwrap();
-    connect(&store).write_value(put).await.unwrap();
-    let steps = format!("ZINCRBY z 1 a => 2\nSET {key} 1 => OK");
-    RespClient::connect(&store).await.expect(&steps).await;
     store.server.shutdown().await;
 }

@@ -9,7 +9,7 @@ use crate::{
     cells,
     cluster::TestStores,
     harness::TestStore,
-    resp_steps::{BEFORE_STEPS, count_commits, start_with},
+    resp_steps::{count_commits, start_with},
     retries::{wait_for, wait_until},
 };
 
@@ -79,14 +79,8 @@ async fn a_new_leader_waits_for_the_publications_that_the_old_one_is_still_sendi
 
 #[tokio::test]
 async fn a_publication_keeps_its_count_of_receivers_and_its_place() {
-    for (shards, has_executors) in [(1, true), (4, true), (1, false)] {
-        let (_dir, store) = start_with(|config| {
-            config.shards = shards;
-            if !has_executors {
-                config.formats = BEFORE_STEPS;
-            }
-        })
-        .await;
+    for shards in [1, 4] {
+        let (_dir, store) = start_with(|config| config.shards = shards).await;
         let subscriber = subscribe(&store).await;
         let steps = "SET a 0 => OK
                      PUBLISH news 1 => 1
@@ -106,12 +100,13 @@ async fn a_publication_keeps_its_count_of_receivers_and_its_place() {
 }
 
 #[tokio::test]
-async fn without_an_executor_a_publication_neither_divides_nor_precedes_its_transaction() {
-    let (_dir, store) = start_with(|config| config.formats = BEFORE_STEPS).await;
+async fn a_publication_does_not_precede_its_transaction_across_shards() {
+    let (_dir, store) = start_with(|config| config.shards = 4).await;
     let mut subscriber = subscribe(&store).await;
     let mut reader = RespClient::connect(&store).await;
     let mut writer = RespClient::connect(&store).await;
-    let commands = format!("MULTI\r\n{}EXEC\r\n", "PUBLISH news x\r\nINCR count\r\n".repeat(20));
+    let commands =
+        format!("MULTI\r\n{}EXEC\r\n", "PUBLISH news x\r\nINCR count\r\nINCR other\r\n".repeat(20));
     writer.stream.write_all(commands.as_bytes()).await.unwrap();
     assert_eq!(subscriber.read().await, "[message news x]");
     reader.expect("GET count => 20").await;

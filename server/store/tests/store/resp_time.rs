@@ -11,7 +11,7 @@ use switchboard_store::{Environment, StoreConfig};
 use crate::{
     cluster::TestStores,
     harness::{TestStore, config, member_config, start_at, start_in},
-    resp_steps::{BEFORE_STEPS, split},
+    resp_steps::split,
     retries::wait_until,
     values::connect,
 };
@@ -63,10 +63,11 @@ async fn a_limiter_that_names_attempts_by_their_time_counts_all_attempts_of_one_
 #[tokio::test(flavor = "multi_thread")]
 async fn the_times_that_a_node_tells_without_an_executor_rise() {
     let dir = tempfile::tempdir().unwrap();
-    let config = StoreConfig { formats: BEFORE_STEPS, ..config(dir.path()) };
+    let config = StoreConfig { shards: 4, ..config(dir.path()) };
     let store = start_stopped_at(NOW_MS, config).await;
     let mut times = read_times(&store, "TIME", 20).await;
-    times.extend(read_times(&store, &format!("{READ_TIME} key"), 20).await);
+    // With several shards, no executor takes a script without keys.
+    times.extend(read_times(&store, "EVAL \"return redis.call('TIME')\" 0", 20).await);
     assert_rising(&times);
     store.server.shutdown().await;
 }

@@ -6,6 +6,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use switchboard_engine::internal::FORMAT_OLDEST_SERVED;
 use switchboard_harness::TestProcess;
 
 use crate::last_copies::expect_reply;
@@ -13,7 +14,7 @@ use crate::released::released_folder;
 use crate::support::{operator_at, start_node, text};
 
 /// Each release with its format.
-const RELEASES: [(&str, u32); 1] = [("0.8", 10)];
+const RELEASES: [(&str, u32); 2] = [("0.7", 9), ("0.8", 10)];
 const PARTS: [&str; 2] = ["checkpoint", "log"];
 
 fn unpack_nodes(release: &str) -> tempfile::TempDir {
@@ -72,7 +73,9 @@ fn check_contents(node: &TestProcess) {
 fn check_before_and_after_upgrade(node: &TestProcess, format: u32) {
     check_contents(node);
     let operator = operator_at(node);
-    assert_eq!(operator.json("cluster upgrade --dry-run")["format_before"], format);
+    // An old format rises to that of the release before, and no further.
+    let served = format.max(FORMAT_OLDEST_SERVED);
+    assert_eq!(operator.json("cluster upgrade --dry-run")["format_before"], served);
     operator.retry("shard compare");
     operator.retry("cluster upgrade");
     operator.retry("value put after upgrade");

@@ -217,7 +217,7 @@ fn lifetimes_are_right_after_all_clocks_were_wrong() {
 }
 
 #[test]
-fn a_boot_with_a_clock_that_is_ahead_harms_no_later_lifetime_in_any_format() {
+fn a_boot_with_a_clock_that_is_ahead_harms_no_later_lifetime() {
     for seed in [2, 6] {
         run_with_wrong_clocks(seed, AHEAD_AT_BOOT).unwrap_or_else(|it| panic!("seed {seed}: {it}"));
     }

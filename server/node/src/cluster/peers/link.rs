@@ -34,8 +34,12 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Status, transport::Channel};
 use tonic_types::StatusExt as _;
 
-use super::{claims::OwnClusterSource, queue::PeerCallQueue};
-use crate::limits;
+use super::{
+    claims::OwnClusterSource,
+    handshake::{check_release, reported_formats},
+    queue::PeerCallQueue,
+};
+use crate::{errors, limits};
 
 /// How often a link checks whether the certificate of its node has been renewed.
 const LINK_RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -176,7 +180,7 @@ async fn keep_connected(
     let mut early_refusals = 0_u64;
     loop {
         // Each link has its own connection, so that links cannot delay each other.
-        let end = match LinkConnection::open(target, &endpoint).await {
+        let end = match LinkConnection::open_checked(target, &endpoint).await {
             Ok(mut connection) => loop {
                 let LinkConnection { channel, certificate } = connection;
                 connection = tokio::select! {
@@ -198,7 +202,7 @@ async fn keep_connected(
             let address = &target.address;
             let reason = end.message();
             if refusal.lock().replace(reason.to_owned()).as_deref() != Some(reason) {
-                tracing::error!(address, reason, "another node refuses this one");
+                tracing::error!(address, reason, "the handshake with another node has failed");
             }
         }
         tracing::debug!(address = target.address, %end, "peer link ended");
@@ -217,6 +221,22 @@ impl LinkConnection {
         let certificate = target.loaded_certificate();
         let channel = endpoint.connect().await.map_err(|it| Status::unavailable(it.to_string()))?;
         Ok(Self { channel, certificate })
+    }
+
+    /// Refuses a member with an old release. It would accept this node, and could elect it.
+    async fn open_checked(target: &PeerTarget, endpoint: &Endpoint) -> Result<Self, Status> {
+        let connection = Self::open(target, endpoint).await?;
+        if target.hello.is_from_other_cell {
+            return Ok(connection);
+        }
+        let mut client = PeerServiceClient::new(connection.channel.clone());
+        let answer =
+            timeout(limits::PEER_CONNECT_TIMEOUT, client.identify(IdentifyRequest {})).await;
+        let peer = answer.map_err(|it| Status::unavailable(it.to_string()))??.into_inner();
+        let formats = reported_formats(peer.format_oldest, peer.format_newest);
+        check_release(peer.node_id, formats)
+            .map_err(|error| errors::from_handshake_error(error.reason(), &error))?;
+        Ok(connection)
     }
 
     /// In TLS 1.3, only a call shows whether the peer accepts this node's certificate.
