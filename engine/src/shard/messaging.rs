@@ -69,14 +69,8 @@ impl Shard {
         }
     }
 
-    /// The sessions and devices of several users, in the same order. Faster than one call per user.
-    #[must_use]
-    pub fn locate_batch(&self, users: &[&[u8]]) -> Vec<UserPresence> {
-        self.state().sessions().locate_batch(users)
-    }
-
-    /// Like [`Self::locate_batch`], but calls `on_located` for each user instead of returning a
-    /// vector.
+    /// Calls `on_located` with the sessions and devices of each user, in order. Faster than one call
+    /// per user.
     pub fn locate_each(&self, users: &[&[u8]], on_located: impl FnMut(CompactUserPresence)) {
         self.state().sessions().locate_each(users, on_located);
     }
@@ -114,12 +108,6 @@ impl Shard {
     #[must_use]
     pub fn sessions_for(&self, device: &DeviceId) -> Vec<Session> {
         self.state().sessions().sessions_for(device).into_vec()
-    }
-
-    /// Appends the session of each user's primary device to `out`, in the order of `users`.
-    /// Includes sessions of ended incarnations. Faster than one call per user.
-    pub fn sessions_batch(&self, users: &[&[u8]], out: &mut Vec<Option<SessionRecord>>) {
-        self.state().sessions().sessions_batch(users, out);
     }
 
     /// The push token of a device. `None` if the device has not registered a token or does not want

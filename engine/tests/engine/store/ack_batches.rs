@@ -8,15 +8,18 @@ use futures::{
     future::{join, try_join_all},
 };
 use switchboard_engine::{
-    AsyncStore, DirectoryError, ManualClock,
+    AsyncStore, DirectoryError, ManualClock, Store,
     directory::{Connection, Message, SYSTEM_USER},
     internal::fs::sim::SimFiles,
 };
 
-use super::{START_MS, directory::login_time, open};
+use super::{START_MS, directory::login_time, options};
 
 fn start(files: &SimFiles) -> AsyncStore {
-    open(files, &Arc::new(ManualClock::at_unix_ms(START_MS))).into()
+    let mut options = options(files, &Arc::new(ManualClock::at_unix_ms(START_MS)));
+    // An entry takes at most a quarter of a segment, and concurrent sends share one.
+    options.log.segment_bytes = 1 << 20;
+    Store::open("/store", options).unwrap().into()
 }
 
 /// Connects a user who has `count` messages, and reads them.

@@ -102,12 +102,6 @@ impl ShardSessions<'_> {
         });
     }
 
-    pub(crate) fn locate_batch(&self, names: &[&[u8]]) -> Vec<UserPresence> {
-        let mut all = Vec::with_capacity(names.len());
-        self.locate_devices(names, |name, devices| all.push(UserPresence::new(name, devices)));
-        all
-    }
-
     pub(crate) fn locate_each(
         &self,
         names: &[&[u8]],
@@ -118,14 +112,6 @@ impl ShardSessions<'_> {
                 [(PRIMARY_DEVICE, session)] => CompactUserPresence::Primary(session),
                 _ => CompactUserPresence::Several(UserPresence::new(name, devices)),
             });
-        });
-    }
-
-    /// Appends the session of each user's primary device.
-    pub(crate) fn sessions_batch(&self, names: &[&[u8]], out: &mut Vec<Option<SessionRecord>>) {
-        self.locate_devices(names, |_, devices| match devices.first() {
-            Some((PRIMARY_DEVICE, session)) => out.push(*session),
-            _ => out.push(None),
         });
     }
 
