@@ -132,7 +132,7 @@ impl ClusterModel<'_> {
                     let epoch = item.epoch;
                     let up_to_seq = item.up_to_seq;
                     let seqs = item.seqs;
-                    let ack = engine::Ack { device, epoch, up_to_seq, seqs };
+                    let ack = engine::internal::Ack { device, epoch, up_to_seq, seqs };
                     self.in_flight.push(InFlightMessage::Ack { connection, id, ack });
                 }
                 ConversationAction::RouteReceipts { id, batch } => {

@@ -10,12 +10,12 @@ use crate::connection::{FetchedPage, PageRequest, ReceiptBatch};
 #[derive(Debug)]
 pub(super) enum InFlightMessage {
     Claim { connection: usize },
-    Claimed { connection: usize, claimed: engine::ClaimReply },
+    Claimed { connection: usize, claimed: engine::internal::ClaimReply },
     Push { gateway_id: u32, push: deliver_request::Push },
     Replaced { session: SessionInfo },
     Fetch { connection: usize, request: PageRequest },
     Page { connection: usize, id: u64, page: FetchedPage },
-    Ack { connection: usize, id: u64, ack: engine::Ack },
+    Ack { connection: usize, id: u64, ack: engine::internal::Ack },
     Acked { connection: usize, id: u64, status: ItemStatus },
     Receipts { connection: usize, id: u64, batch: ReceiptBatch },
     ReceiptsStored { connection: usize, id: u64 },

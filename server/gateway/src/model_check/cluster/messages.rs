@@ -97,7 +97,7 @@ impl ClusterModel<'_> {
         self.in_flight.push(InFlightMessage::Claimed { connection: index, claimed });
     }
 
-    fn complete_claim(&mut self, index: usize, claimed: &engine::ClaimReply) {
+    fn complete_claim(&mut self, index: usize, claimed: &engine::internal::ClaimReply) {
         if let Some(session) = &claimed.replaced
             && !self.store.has_ended(session.gateway_id, session.incarnation)
         {
@@ -156,7 +156,7 @@ impl ClusterModel<'_> {
         self.in_flight.push(InFlightMessage::Page { connection, id: request.id, page });
     }
 
-    fn apply_ack(&mut self, connection: usize, id: u64, mut ack: engine::Ack) {
+    fn apply_ack(&mut self, connection: usize, id: u64, mut ack: engine::internal::Ack) {
         let before = self.store.mailbox_seqs(&self.bob);
         let numbers_before = self.store.mailbox_numbers(&self.bob);
         let epoch = ack.epoch;
