@@ -1,7 +1,8 @@
 //! Moves the messages of one connection from its mailbox to the output.
 //!
 //! A fetch asks only for what the window admits, and its messages are written at once. So the memory of
-//! all deliveries is that of the fetches in flight and of the output, whatever the backlogs are.
+//! all deliveries is that of the fetches in flight, the pushed messages and the output, whatever the
+//! backlogs are.
 
 use std::{convert::Infallible, time::Duration};
 

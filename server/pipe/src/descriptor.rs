@@ -1,4 +1,4 @@
-//! Blocking calls on a pipe, a socket, a terminal or a file.
+//! Reads and writes on a pipe, a socket, a terminal or a file.
 //!
 //! A parent can pass a descriptor that does not block, as Node.js does with its own. The parent shares
 //! that flag, so it must stay as it is.
@@ -13,7 +13,7 @@ use rustix::{
     io::retry_on_intr,
 };
 
-/// Returns 0 at the end of the input.
+/// Blocks. Returns 0 at the end of the input.
 pub(crate) fn read(file: &File, buffer: &mut [u8]) -> io::Result<usize> {
     match call_when_ready(file, PollFlags::IN, |mut file| file.read(buffer)) {
         Err(error) if is_closed_by_parent(&error) => Ok(0),
@@ -21,12 +21,27 @@ pub(crate) fn read(file: &File, buffer: &mut [u8]) -> io::Result<usize> {
     }
 }
 
-/// Writes at least one byte, and returns the count.
+/// Blocks until it has written at least one byte, and returns the count.
 pub(crate) fn write(file: &File, bytes: &[u8]) -> io::Result<usize> {
     match call_when_ready(file, PollFlags::OUT, |mut file| file.write(bytes))? {
         0 => Err(ErrorKind::WriteZero.into()),
         count => Ok(count),
     }
+}
+
+/// Writes what the kernel takes at once, and returns the count. That is 0 after an error, and if the
+/// system or the descriptor has no such call.
+#[cfg(target_os = "linux")]
+pub(crate) fn try_write(file: &File, bytes: &[u8]) -> usize {
+    use rustix::io::{ReadWriteFlags, pwritev2};
+
+    const CURRENT_OFFSET: u64 = u64::MAX;
+    pwritev2(file, &[io::IoSlice::new(bytes)], CURRENT_OFFSET, ReadWriteFlags::NOWAIT).unwrap_or(0)
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn try_write(_file: &File, _bytes: &[u8]) -> usize {
+    0
 }
 
 pub(crate) fn is_closed_by_parent(error: &io::Error) -> bool {

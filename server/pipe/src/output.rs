@@ -103,8 +103,7 @@ impl PipeOutput {
         loop {
             let OutputBatch { lines, is_last } = self.next_batch.wait(take_batch).await;
             let bytes = lines.len() as u64;
-            let output = self.clone();
-            match tokio::task::spawn_blocking(move || output.write_lines(&lines)).await? {
+            match self.write_batch(lines).await {
                 Err(error) if descriptor::is_closed_by_parent(&error) => stop.cancel(),
                 result => result?,
             }
@@ -114,6 +113,18 @@ impl PipeOutput {
                 return Ok(());
             }
         }
+    }
+
+    /// For a small batch, waking another thread would cost more than the write.
+    async fn write_batch(self: &Arc<Self>, lines: Vec<u8>) -> io::Result<()> {
+        let is_small = lines.len() <= WRITE_BYTES_MAX;
+        let written = if is_small { descriptor::try_write(&self.file, &lines) } else { 0 };
+        self.written_bytes.fetch_add(written as u64, Relaxed);
+        if written == lines.len() {
+            return Ok(());
+        }
+        let output = self.clone();
+        tokio::task::spawn_blocking(move || output.write_lines(&lines[written..])).await?
     }
 
     fn write_lines(&self, mut lines: &[u8]) -> io::Result<()> {
