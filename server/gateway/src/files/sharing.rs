@@ -3,7 +3,7 @@
 //! Equal settings prove nothing, because two machines can have different folders under one path. So
 //! each gateway *signs in* to its storage: it creates the folder `gateways/ID/INCARNATION` there. A
 //! gateway that finds these folders of all live gateways shares its storage with them. A gateway
-//! that is alone writes and reads nothing.
+//! signs in even if it is alone: after a crash, it still counts as live beside its replacement.
 //!
 //! No check can foresee a gateway that starts later. So the default folder takes no files, unless it
 //! belongs to a service that no other machine can join.
@@ -112,32 +112,29 @@ impl FileService {
         map.borrow().as_ref().is_none_or(|map| map.format_active >= FORMAT_SIGN_INS)
     }
 
-    /// Keeps this gateway signed in while it is not alone.
+    /// Signs in with each new incarnation, and repeats that regularly.
     pub(crate) async fn stay_signed_in(self: Arc<Self>, mut lease: watch::Receiver<Lease>) {
         if !self.takes_files {
             return;
         }
-        let mut gateways = self.records.client.watch_gateways(Kind::Gateway);
+        let gateways = self.records.client.watch_gateways(Kind::Gateway);
         loop {
-            let own = incarnation_to_sign_in(&lease, &gateways);
+            let own = incarnation_to_sign_in(&lease.borrow());
             let mut pause = STORAGE_CHECK_INTERVAL;
             if let Some(own) = own
                 && let Err(error) = self.sign_in(own).await
             {
                 tracing::debug!(%error, "not signed in to the storage of files");
-                self.note_failure(&error);
+                // The failure harms only other gateways, which then refuse uploads.
+                if has_several(&gateways.borrow()) {
+                    self.note_failure(&error);
+                }
                 pause = STORAGE_CHECK_PAUSE;
             }
-            let change = async {
-                while incarnation_to_sign_in(&lease, &gateways) == own {
-                    tokio::select! {
-                        Ok(()) = lease.changed() => {}
-                        Ok(()) = gateways.changed() => {}
-                        else => std::future::pending::<()>().await,
-                    }
-                }
-            };
-            _ = timeout(pause, change).await;
+            let change = lease.wait_for(|lease| incarnation_to_sign_in(lease) != own);
+            if let Ok(Err(_closed)) = timeout(pause, change).await {
+                return;
+            }
         }
     }
 
@@ -157,12 +154,7 @@ impl FileService {
     }
 }
 
-/// `None` if this gateway is alone, or has not registered yet.
-fn incarnation_to_sign_in(
-    lease: &watch::Receiver<Lease>,
-    gateways: &watch::Receiver<Arc<Vec<GatewayInfo>>>,
-) -> Option<Incarnation> {
-    let Lease { gateway_id, incarnation, .. } = *lease.borrow();
-    let is_needed = incarnation != 0 && has_several(&gateways.borrow());
-    is_needed.then_some((gateway_id, incarnation))
+/// `None` if this gateway has not registered yet.
+fn incarnation_to_sign_in(lease: &Lease) -> Option<Incarnation> {
+    (lease.incarnation != 0).then_some((lease.gateway_id, lease.incarnation))
 }

@@ -5,7 +5,9 @@ use std::process::Output;
 
 use switchboard_harness::{TestProcess, wait_until};
 
-use crate::support::{command, run, start_ready, start_single_store, store_flag, text};
+use crate::support::{
+    command, run, start_ready, start_single_store, store_flag, text, write_store_config,
+};
 
 const DIRECTORY: &str = "SWITCHBOARD_ATTACHMENTS__DIRECTORY";
 const NOT_SHARED: &str = "give all gateways the same directory or bucket";
@@ -18,8 +20,13 @@ struct FileSite {
 
 impl FileSite {
     fn start() -> Self {
+        Self::start_with("")
+    }
+
+    fn start_with(store_settings: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let mut store = start_single_store(&dir.path().join("store"), &[]);
+        let config = write_store_config(store_settings, dir.path());
+        let mut store = start_single_store(&dir.path().join("store"), &["--config", &config]);
         store.wait_ready().unwrap();
         Self { store, dir }
     }
@@ -124,4 +131,22 @@ fn a_service_takes_files_only_while_all_gateways_use_its_folder() {
     // What a gateway has used before its restart proves nothing.
     let _two = site.start_gateway("two", &[(DIRECTORY, "elsewhere")]);
     wait_for_refusal(|| site.send(&one, "moved"));
+}
+
+#[test]
+fn a_crashed_gateway_that_was_alone_keeps_no_file_from_its_replacement() {
+    // The crashed gateway counts as live until the test ends.
+    let site = FileSite::start_with("lease_ms = 600000");
+    let shared = site.path("shared");
+    let mut crashed = site.start_gateway("one", &[(DIRECTORY, &shared)]);
+    wait_until("the gateway has signed in", || {
+        let folders = fs::read_dir(site.path("shared/gateways")).into_iter().flatten().flatten();
+        folders.flat_map(|folder| fs::read_dir(folder.path()).unwrap()).count() == 1
+    });
+    crashed.kill().unwrap();
+
+    let replacement = site.start_gateway("two", &[(DIRECTORY, &shared)]);
+    expect_success(&site.run_device("bob", &replacement, &["recv"]));
+    expect_success(&site.send(&replacement, "after"));
+    site.assert_fetched(&replacement, "after");
 }
