@@ -5,13 +5,14 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use switchboard_harness::{RedisPort as _, TestBinary, ask_redis, try_redis, wait_until};
 
-use crate::support::{binary, server_binary, start_single_store, write_store_config};
+use crate::support::{
+    binary, build_preloaded_library, server_binary, start_single_store, write_store_config,
+};
 
 const LIBRARY: &str = r#"
 #define _GNU_SOURCE
@@ -44,13 +45,10 @@ struct ShiftedClocks {
 
 impl ShiftedClocks {
     fn new(dir: &Path, name: &str) -> Self {
-        let [source, library, shifts] =
-            ["c", "so", "shifts"].map(|it| dir.join(format!("{name}.{it}")));
+        let shifts = dir.join(format!("{name}.shifts"));
         fs::write(&shifts, [0; 16]).unwrap();
-        fs::write(&source, format!("#define SHIFTS {shifts:?}\n{LIBRARY}")).unwrap();
-        let mut compile = Command::new("cc");
-        compile.args(["-shared", "-fPIC", "-o"]).args([&library, &source]).arg("-ldl");
-        assert!(compile.status().unwrap().success());
+        let code = format!("#define SHIFTS {shifts:?}\n{LIBRARY}");
+        let library = build_preloaded_library(dir, &code);
         Self { library, shifts: fs::File::options().write(true).open(shifts).unwrap() }
     }
 
