@@ -16,9 +16,13 @@ use crate::fake_store::{FakeStore, proxy::SilencingProxy};
 const CALLS: usize = 300;
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// A user of a shard that the store's second node leads.
+/// The users of a shard that the store's second node leads.
+fn far_users() -> impl Iterator<Item = String> {
+    (0..).map(|n| format!("user-{n}")).filter(|user| shard_of(user.as_bytes(), 4) == 1)
+}
+
 fn far_user() -> String {
-    (0..).map(|n| format!("user-{n}")).find(|user| shard_of(user.as_bytes(), 4) == 1).unwrap()
+    far_users().next().unwrap()
 }
 
 fn far_device() -> Option<DeviceRef> {
@@ -42,8 +46,10 @@ async fn connect(store: &FakeStore, other_node: &str) -> Client {
 async fn make_every_kind_of_call(client: &Client, first_number: usize) {
     let directory = client.directory();
     let user = far_user();
+    // This mailbox stays empty. Hundreds of full pages would keep the store's thread from its pings.
+    let reader = DeviceRef { user: far_users().nth(1).unwrap().into(), device: 1 };
     let call = async |number: usize| {
-        let fetch = FetchRequest { device: far_device(), ..FetchRequest::default() };
+        let fetch = FetchRequest { device: Some(reader.clone()), ..FetchRequest::default() };
         let claim = claim_request::Item { device: far_device(), ..Default::default() };
         let (fetched, claimed, enqueued, sent) = tokio::join!(
             client.fetch(fetch),
