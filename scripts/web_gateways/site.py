@@ -3,6 +3,7 @@
 # mypy: disable-error-code="import-not-found"
 import asyncio
 import base64
+import functools
 import json
 import os
 import shutil
@@ -36,11 +37,16 @@ def install_example(file: str) -> list[str]:
     """Returns the command that runs a file of docs/examples."""
     if file.endswith(".py"):
         return [sys.executable, str(Path("docs/examples", file).resolve())]
+    return ["node", str(install_node_examples() / file)]
+
+
+@functools.cache
+def install_node_examples() -> Path:
     folder = Path("target/own-gateway").resolve()
     npm = "npm install --silent --no-audit --no-fund --prefer-offline --prefix"
     subprocess.run([*npm.split(), folder, *NODE_PACKAGES], check=True)
     shutil.copytree("docs/examples", folder, dirs_exist_ok=True)
-    return ["node", str(folder / file)]
+    return folder
 
 
 def mint_token(user: object, **claims: object) -> str:
