@@ -29,6 +29,10 @@ const COUNTERS: &[(&str, &str)] = &[
         "switchboard_store_dropped_wake_ups_total",
         "Wake-ups that were dropped, because too many waited for a chat process.",
     ),
+    (
+        "switchboard_store_unreported_entries_total",
+        "Log entries that were not searched for wake-ups or events, because the node was too busy.",
+    ),
     ("switchboard_store_swept_sessions_total", "Removed sessions of ended gateways."),
     ("switchboard_store_lapsed_leases_total", "Gateway and chat processes whose lease expired."),
     ("switchboard_store_revoked_sessions_closed_total", "Connections closed after a revocation."),

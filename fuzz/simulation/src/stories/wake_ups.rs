@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use switchboard_campaign::checks::{DELIVERY_TIMEOUT, Guarantee};
 use switchboard_device::{Device, DeviceOptions, Event, Offline};
 use tokio::time::{sleep, timeout};
@@ -59,9 +59,13 @@ pub(super) async fn leave_gateway(scene: Scene) -> Result<()> {
     ensure!(matches!(event, Some(Event::Online { .. })), "the first login fails");
     let directory = scene.world.operator.directory();
     scene.insist(|| directory.send(("sender", 1), 1, scene.user, "hello")).await?;
-    // After another login, the message would be one from before the session.
-    let event = timeout(EVENT_TIMEOUT, events.recv()).await?;
-    ensure!(matches!(event, Some(Event::Message(_))), "the first connection ends too early");
+    loop {
+        match timeout(EVENT_TIMEOUT, events.recv()).await? {
+            Some(Event::Message(_)) => break,
+            Some(Event::Offline { .. }) | None => bail!("the connection ends before the message"),
+            Some(_) => {}
+        }
+    }
     device.go_offline(Offline::Drop).await;
     check_woken(scene, since).await
 }

@@ -92,12 +92,16 @@ impl SharedSchedule {
     ) -> bool {
         let mut schedule = self.schedule.lock();
         let mut reported = self.reported.lock();
-        // New messages cannot wait, so reports leave room for them. After an interval, earlier reports
-        // have left the schedule, and a longer wait would not help.
-        let is_overdue = report_began_at.elapsed() >= self.interval;
-        let has_place = if is_overdue { !schedule.is_full() } else { schedule.has_spare_room() };
         let fits_queue = reported.len() < schedule.failing() + WAKE_UPS_QUEUED_MAX;
-        if !has_place || !fits_queue || !schedule.has_room_for_retry(reported.len()) {
+        let could_be_repeated = schedule.has_room_for_retry(reported.len());
+        // New messages cannot wait, so reports leave room for them. After an interval, earlier reports
+        // have left the schedule, unless their push service fails. That must not stop the others.
+        let has_room = if report_began_at.elapsed() < self.interval {
+            schedule.has_spare_room() && fits_queue && could_be_repeated
+        } else {
+            !schedule.is_full() && (fits_queue || could_be_repeated)
+        };
+        if !has_room {
             return false;
         }
         let outcome = schedule.add(device.clone());
@@ -205,25 +209,33 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_report_larger_than_the_schedule_loses_no_wake_up_although_each_fails_once() {
+    async fn a_report_larger_than_the_schedule_loses_no_wake_up() {
         let schedule = SharedSchedule::new(&PushConfig { devices_max: 8, ..PushConfig::default() });
         let send = async {
             let mut woken = Vec::new();
             while woken.len() < 50 {
                 for due in schedule.next_due().await {
-                    if due.failures == 0 {
-                        assert!(schedule.retry(due, 1, Duration::ZERO));
-                    } else {
-                        schedule.complete(&due.device);
-                        woken.push(due.device);
-                    }
+                    schedule.complete(&due.device);
+                    woken.push(due.device);
                 }
             }
             woken
         };
-        let ((), mut woken) = tokio::join!(schedule.add_reported(devices(0..50)), send);
-        woken.sort_by_key(|it| it.device);
+        let ((), woken) = tokio::join!(schedule.add_reported(devices(0..50)), send);
         assert_eq!(woken, devices(0..50));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failed_push_service_delays_a_report_by_one_interval() {
+        let config = PushConfig { devices_max: 8, ..PushConfig::default() };
+        let schedule = SharedSchedule::new(&config);
+        for device in devices(0..4) {
+            assert!(schedule.retry(DueDevice { device, failures: 0 }, 1, 100 * config.interval()));
+        }
+        let began_at = Instant::now();
+        let ((), due) = tokio::join!(schedule.add_reported(devices(4..5)), schedule.next_due());
+        assert_eq!(due[0].device.device, 4);
+        assert!((config.interval()..2 * config.interval()).contains(&began_at.elapsed()));
     }
 
     #[tokio::test]

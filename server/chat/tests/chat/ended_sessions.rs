@@ -93,7 +93,8 @@ impl EventCluster {
         for (claim, result) in claims.into_iter().zip(results) {
             assert_eq!(result.status(), ItemStatus::Ok);
             let DeviceRef { user, device } = claim.device.unwrap();
-            let device = Some(DeviceRef { user, device: device.max(claim.tab_number) });
+            let device = device.max(claim.tab_number).max(claim.resumed_tab_number);
+            let device = Some(DeviceRef { user, device });
             sessions.push(release_request::Item { device, epoch: result.epoch });
         }
         sessions
@@ -155,11 +156,22 @@ async fn only_an_unread_text_of_the_session_wakes_its_device() {
     let cluster = EventCluster::start(1).await;
     let mut webhook = WebhookReceiver::start().await;
     let chat = cluster.start_waking_chat(&webhook).await;
-    cluster.claim(vec![phone("earlier")]).await;
-    let users = ["read", "receipt", "reaction", "muted", "revoked", "tunnel", "text-after-muted"];
-    let mut sessions = cluster.claim(users.map(phone).into()).await;
+    let first_session = cluster.claim(vec![phone("earlier")]).await;
+    cluster.client.release(first_session).await.unwrap();
+    cluster.enqueue(vec![text_to("earlier")]).await;
+    let users = [
+        "read",
+        "earlier",
+        "receipt",
+        "reaction",
+        "muted",
+        "revoked",
+        "tunnel",
+        "text-after-muted",
+    ];
+    let sessions = cluster.claim(users.map(phone).into()).await;
 
-    cluster.enqueue(["read", "earlier", "revoked", "tunnel"].map(text_to).into()).await;
+    cluster.enqueue(["read", "revoked", "tunnel"].map(text_to).into()).await;
     let message_id = silent_message::mark([0x70; 16]).to_vec().into();
     let reaction = enqueue_request::Item { message_id, ..text_to("reaction") };
     cluster.enqueue(vec![receipt_to("receipt"), reaction]).await;
@@ -174,15 +186,30 @@ async fn only_an_unread_text_of_the_session_wakes_its_device() {
     let ack = ack_request::Item { device, epoch, up_to_seq: u64::MAX, seqs: Vec::new() };
     cluster.client.ack(vec![ack]).await.unwrap();
     cluster.client.revoke(vec![phone("revoked").device.unwrap()]).await.unwrap();
-    // The message of this user came before this claim. The session stays until the store has decided
-    // about the replaced one, which the first wake-up shows.
-    let later_session = cluster.claim(vec![phone("earlier")]).await;
-    let last_session = sessions.split_off(6);
     cluster.client.release(sessions).await.unwrap();
-    assert_eq!(list_woken(&webhook.next().await), list_phones(["tunnel"]));
-    cluster.client.release([later_session, last_session].concat()).await.unwrap();
 
-    assert_woken(&mut webhook, chat, list_phones(["text-after-muted"])).await;
+    assert_woken(&mut webhook, chat, list_phones(["tunnel", "text-after-muted"])).await;
+    shut_down(cluster.stores).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_phone_or_tab_that_returns_without_reading_is_woken_when_it_leaves_again() {
+    let cluster = EventCluster::start(1).await;
+    let mut webhook = WebhookReceiver::start().await;
+    let chat = cluster.start_waking_chat(&webhook).await;
+    cluster.claim(vec![phone("bob"), tab("carol", 700)]).await;
+    let probe = cluster.claim(vec![phone("probe")]).await;
+    cluster.enqueue(["bob", "carol", "probe"].map(text_to).into()).await;
+    let resumed =
+        claim_request::Item { resumed_tab_number: 700, connection_id: 701, ..tab("carol", 0) };
+    let successors = cluster.claim(vec![phone("bob"), resumed]).await;
+
+    // This wake-up shows that the store has decided about the replaced sessions.
+    cluster.client.release(probe).await.unwrap();
+    assert_eq!(list_woken(&webhook.next().await), list_phones(["probe"]));
+    cluster.client.release(successors).await.unwrap();
+
+    assert_woken(&mut webhook, chat, [("bob".to_owned(), 2), ("carol".to_owned(), 1)].into()).await;
     shut_down(cluster.stores).await;
 }
 

@@ -42,6 +42,7 @@ impl ReportKind for ConnectionEventReports {
     const DELAY: Duration = Duration::ZERO;
     const BATCH_MAX: usize = CONNECTION_EVENTS_PER_REPORT_MAX;
     const BACKLOG: usize = 4 * 1024;
+    const STALL_MAX: Duration = Duration::MAX;
     const QUEUED_MAX: usize = CONNECTION_EVENTS_MAX;
 
     fn build_progress_request(group: GroupId) -> ReportedEntriesRequest {

@@ -64,6 +64,8 @@ pub(crate) trait ReportKind: Send + Sync + 'static {
     const BATCH_MAX: usize;
     /// A sweep pauses while this many reports of its shard wait.
     const BACKLOG: usize;
+    /// A sweep goes on in spite of the backlog if no report was confirmed for this time.
+    const STALL_MAX: Duration;
     /// Maximum number of reports that wait at one replica. Then the oldest are dropped.
     const QUEUED_MAX: usize;
 
@@ -151,9 +153,11 @@ impl<K: ReportKind> ReportFeed<K> {
         self.receivers.are_known()
     }
 
-    /// True while many reports of a group wait.
+    /// True while many reports of a group wait, and waiting longer may help.
     pub(crate) fn is_backlogged(&self, group: GroupId) -> bool {
-        self.find_feed(group).is_some_and(|feed| feed.queue.lock().len() >= K::BACKLOG)
+        let Some(feed) = self.find_feed(group) else { return false };
+        let queue = feed.queue.lock();
+        queue.len() >= K::BACKLOG && queue.measure_stall(Instant::now()) < K::STALL_MAX
     }
 
     /// Answers a follower.
@@ -251,7 +255,7 @@ impl<K: ReportKind> ReportFeed<K> {
         let Some((reports, end)) = batch else { return true };
         let is_confirmed = self.kind.send(addresses, reports).await;
         if is_confirmed {
-            feed.queue.lock().remove_before(end);
+            feed.queue.lock().confirm_before(end, Instant::now());
         }
         is_confirmed
     }
@@ -306,7 +310,11 @@ impl<K: ReportKind> ReplicaReports<K> {
             for _ in 0..entries.len() {
                 match entries.try_recv() {
                     Ok(entry) => self.add_entry(&mut memory, &replica, &entry),
-                    Err(TryRecvError::Lagged(_)) => has_gap = true,
+                    Err(TryRecvError::Lagged(missed)) => {
+                        metrics::counter!("switchboard_store_unreported_entries_total")
+                            .increment(missed);
+                        has_gap = true;
+                    }
                     Err(TryRecvError::Empty | TryRecvError::Closed) => break,
                 }
             }

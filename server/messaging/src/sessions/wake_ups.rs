@@ -8,7 +8,10 @@
 //! the reporting node makes it.
 //!
 //! Only the messages of the session count. The others have caused a wake-up when they were stored. If
-//! older ones counted, a device that cannot handle a message would be woken after each connection.
+//! older ones counted, a device that cannot handle a message would be woken after each connection. The
+//! exception is a session that has kept the wake-up of an earlier one away: see [`RecentEnds`].
+
+mod recent_ends;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -30,6 +33,7 @@ use tokio::task::coop::consume_budget;
 use tonic::Status;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use self::recent_ends::RecentEnds;
 use super::report_feed::ReportKind;
 use crate::{
     chats::ChatProcesses,
@@ -49,6 +53,7 @@ const WAKE_UP_NOT_REPEATED: PlantedBug = PlantedBug("wake-up-not-repeated");
 pub(crate) struct EndedSession {
     /// The device with the push token. For a tab, that is the primary device.
     device: DeviceId,
+    /// Only later messages count.
     epoch: u64,
     /// The last position of the entry that has ended the session.
     ended_at: Position,
@@ -61,25 +66,30 @@ pub(crate) struct WakeUpReports {
 
 impl ReportKind for WakeUpReports {
     type Report = EndedSession;
-    type Memory = ();
+    type Memory = RecentEnds;
 
     const TASK_NAME: &'static str = "wake_up_reports";
     const DROP_COUNTER: &'static str = "switchboard_store_dropped_wake_ups_total";
     const DELAY: Duration = RECONNECT_GRACE;
     const BATCH_MAX: usize = WAKE_UPS_PER_REPORT_MAX;
     const BACKLOG: usize = 2 * WAKE_UPS_PER_REPORT_MAX;
+    const STALL_MAX: Duration = Duration::from_secs(60);
     const QUEUED_MAX: usize = WAKE_UPS_MAX;
 
     fn build_progress_request(group: GroupId) -> ReportedEntriesRequest {
         ReportedEntriesRequest { group, is_about_wake_ups: true }
     }
 
-    fn find_reports((): &mut (), replica: &Group, entry: &AppliedEntry) -> Vec<EndedSession> {
+    fn find_reports(
+        recent: &mut RecentEnds,
+        replica: &Group,
+        entry: &AppliedEntry,
+    ) -> Vec<EndedSession> {
+        recent.forget_old(entry.stamp_ms);
         let mut ended = Vec::new();
         for (change, sessions) in entry.replies().iter().flat_map(SessionChange::find_all) {
-            // The successor of a replaced session may end before it has got the message.
             if matches!(change, SessionChange::Released | SessionChange::Replaced) {
-                let find = |session| EndedSession::find(replica.shard(), session, entry);
+                let find = |session| EndedSession::find(replica.shard(), session, entry, recent);
                 ended.extend(sessions.iter().filter_map(find));
             }
         }
@@ -142,19 +152,23 @@ impl WakeUpReports {
 
 impl EndedSession {
     /// `None` if the end of `session` needs no wake-up, as far as the shard's memory shows.
-    fn find(shard: &Shard, session: &Session, entry: &AppliedEntry) -> Option<Self> {
+    fn find(
+        shard: &Shard,
+        session: &Session,
+        entry: &AppliedEntry,
+        recent: &mut RecentEnds,
+    ) -> Option<Self> {
         let mut device = session.device.clone();
         if shard.push_token(&device).is_none() {
-            // Only a tab disappears with its session.
-            let is_tab = device.device != PRIMARY_DEVICE
-                && !shard.locate(&device.user).devices.contains(&device.device);
-            if !is_tab {
+            if !is_tab(shard, &device) {
                 return None;
             }
             device.device = PRIMARY_DEVICE;
             shard.push_token(&device)?;
         }
-        let has_new_message = shard.stat(&device).tail > session.epoch;
+        let inherited = recent.find_epoch(&device, session.connected_at_ms);
+        let epoch = inherited.map_or(session.epoch, |epoch| epoch.min(session.epoch));
+        let has_new_message = shard.stat(&device).tail > epoch;
         if !has_new_message || shard.is_revoked(&device, session.connected_at_ms) {
             return None;
         }
@@ -162,7 +176,8 @@ impl EndedSession {
         let ended_at = Position::new(generation, entry.log_id.index, u16::MAX)?;
         // A slice would keep the whole entry in memory.
         device.user = Bytes::copy_from_slice(&device.user);
-        Some(Self { device, epoch: session.epoch, ended_at })
+        recent.insert(device.clone(), epoch, shard.calendar().to_unix_ms(entry.stamp_ms));
+        Some(Self { device, epoch, ended_at })
     }
 
     /// True if a message of the session waits that wakes a device. Also true if there are too many
@@ -194,6 +209,16 @@ impl EndedSession {
         }
         true
     }
+}
+
+/// A tab either has a session for the primary device, because it was resumed, or has disappeared.
+fn is_tab(shard: &Shard, device: &DeviceId) -> bool {
+    if device.device == PRIMARY_DEVICE {
+        return false;
+    }
+    let primary = DeviceId::new(device.user.clone(), PRIMARY_DEVICE);
+    shard.sessions_for(&primary).iter().any(|session| session.device == *device)
+        || !shard.locate(&device.user).devices.contains(&device.device)
 }
 
 /// Each chat process has its own rate limit. So every node chooses the same one for a device, and the

@@ -1,6 +1,6 @@
 //! The reports of one replica that no chat process may have got yet. Does no I/O.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, time::Duration};
 
 use switchboard_api::v1::ReportedEntriesResponse;
 use tokio::time::Instant;
@@ -21,12 +21,21 @@ pub(super) struct ReportQueue<T> {
     /// This queue has had the reports of all entries after this one.
     follows_after: u64,
     last_index: u64,
+    /// When a chat process last confirmed reports.
+    confirmed_at: Option<Instant>,
 }
 
 impl<T: Clone> ReportQueue<T> {
     pub(super) fn new(follows_after: u64, len_max: usize) -> Self {
         let reports = VecDeque::new();
-        Self { reports, len_max, next_number: 0, follows_after, last_index: follows_after }
+        Self {
+            reports,
+            len_max,
+            next_number: 0,
+            follows_after,
+            last_index: follows_after,
+            confirmed_at: None,
+        }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -35,6 +44,14 @@ impl<T: Clone> ReportQueue<T> {
 
     pub(super) fn next_due_at(&self) -> Option<Instant> {
         self.reports.front().map(|queued| queued.due_at)
+    }
+
+    /// How long reports have been due without any confirmation.
+    pub(super) fn measure_stall(&self, now: Instant) -> Duration {
+        let since = self
+            .next_due_at()
+            .map_or(now, |due_at| due_at.max(self.confirmed_at.unwrap_or(due_at)));
+        now.saturating_duration_since(since)
     }
 
     /// Records that the reports up to an entry may be missing.
@@ -65,7 +82,7 @@ impl<T: Clone> ReportQueue<T> {
     }
 
     /// The oldest due reports of the entries up to an index, and the number for
-    /// [`Self::remove_before`].
+    /// [`Self::confirm_before`].
     pub(super) fn next_batch(
         &self,
         up_to_index: u64,
@@ -78,7 +95,8 @@ impl<T: Clone> ReportQueue<T> {
         Some((batch.into_iter().map(|queued| queued.report.clone()).collect(), end))
     }
 
-    pub(super) fn remove_before(&mut self, number: u64) {
+    pub(super) fn confirm_before(&mut self, number: u64, now: Instant) {
+        self.confirmed_at = Some(now);
         while self.reports.pop_front_if(|queued| queued.number < number).is_some() {}
     }
 
@@ -95,8 +113,6 @@ impl<T: Clone> ReportQueue<T> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     fn list(queue: &ReportQueue<u64>, now: Instant) -> Vec<u64> {
@@ -114,9 +130,21 @@ mod tests {
             leader.add_entry(index, now, vec![index]);
         }
         let (_, end) = leader.next_batch(2, now, 10).unwrap();
-        leader.remove_before(end);
+        leader.confirm_before(end, now);
         follower.forget_reported(&leader.progress());
         assert_eq!(list(&follower, now), [1, 3]);
+    }
+
+    #[test]
+    fn a_queue_stalls_only_while_due_reports_get_no_confirmation() {
+        let start = Instant::now();
+        let second = |count| start + Duration::from_secs(count);
+        let mut queue = ReportQueue::new(0, 10);
+        assert_eq!(queue.measure_stall(second(70)), Duration::ZERO);
+        queue.add_entry(1, second(2), vec![1, 2]);
+        assert_eq!(queue.measure_stall(second(70)), Duration::from_secs(68));
+        queue.confirm_before(1, second(69));
+        assert_eq!(queue.measure_stall(second(70)), Duration::from_secs(1));
     }
 
     #[test]
