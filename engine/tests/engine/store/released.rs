@@ -17,6 +17,7 @@ use switchboard_engine::{
 use super::{
     START_MS,
     directory::login_time,
+    disk_use::stay_idle,
     fetch_bodies, message,
     values::{SECOND, start},
 };
@@ -221,6 +222,7 @@ fn on_a_full_disk_an_old_store_is_read_and_rises_before_its_first_write() {
     assert_eq!(store_format(&store), old_format);
 
     disk.set_capacity(None);
+    stay_idle(&store);
     assert_eq!(count_stored_notices(&store, 1_000), 100, "the old format would store one");
     assert_eq!(store_format(&store), FORMAT_OLDEST_SERVED);
 }

@@ -93,7 +93,11 @@ async fn clients_wait_while_two_of_three_nodes_rise_and_the_third_follows() {
     for format in [FORMAT_OLDEST, OLD] {
         let dir = tempfile::tempdir().unwrap();
         let configs = restore_three(format, dir.path()).await;
-        let mut first = start_configured(configs[0].clone()).await.unwrap();
+        let (first, second) = tokio::join!(
+            start_configured(configs[0].clone()),
+            start_configured(configs[1].clone())
+        );
+        let mut first = first.unwrap();
         let mut redis = RespClient::connect(&first).await;
         let mut scanner = RespClient::connect(&first).await;
         let request = v1::EnqueueRequest { items: vec![message("ann", "bob", 0, b"held")] };
@@ -102,11 +106,10 @@ async fn clients_wait_while_two_of_three_nodes_rise_and_the_third_follows() {
             let sent = mailboxes.enqueue(request.clone()).await;
             sent.is_ok_and(|it| it.get_ref().results[0].status() != ItemStatus::Unavailable)
         };
-        let ((), (), (), second) = tokio::join!(
+        tokio::join!(
             expect_no_early_refusal(enqueue),
             expect_no_early_refusal(async || redis.call("SET k 1").await == "OK"),
             expect_no_early_refusal(async || scanner.call("KEYS absent").await == "[]"),
-            start_configured(configs[1].clone()),
         );
         assert_eq!(format_of(&first), FORMAT_OLDEST_SERVED);
         assert_eq!(fetch_message_ids(&mut first, "bob").await, [0]);
