@@ -23,7 +23,7 @@ use super::{
 };
 
 /// `scripts/released-data` makes the archive of a release.
-const RELEASES: [&str; 4] = ["0.3", "0.6", "0.7", "0.8"];
+const RELEASES: [&str; 5] = ["0.3", "0.5", "0.6", "0.7", "0.8"];
 /// In `mapped-killed`, only the mapped tail has the writes after the checkpoint.
 const DIRS: [&str; 4] = ["synced-closed", "synced-killed", "mapped-closed", "mapped-killed"];
 /// Each has the same writes and a message. A checkpoint was taken between them.

@@ -14,7 +14,7 @@ use crate::released::released_folder;
 use crate::support::{operator_at, start_node, text};
 
 /// Each release with its format.
-const RELEASES: [(&str, u32); 3] = [("0.6", 8), ("0.7", 9), ("0.8", 10)];
+const RELEASES: [(&str, u32); 4] = [("0.5", 7), ("0.6", 8), ("0.7", 9), ("0.8", 10)];
 const PARTS: [&str; 2] = ["checkpoint", "log"];
 
 fn unpack_nodes(release: &str) -> tempfile::TempDir {
