@@ -8,6 +8,7 @@
 pub mod access;
 pub mod api_key;
 pub mod cell;
+mod cell_map;
 mod check;
 pub(crate) mod device;
 pub mod device_keys;
@@ -21,6 +22,7 @@ pub(crate) mod reply;
 pub mod revocation;
 pub mod session;
 pub mod shard;
+mod shard_range;
 pub mod split;
 pub(crate) mod step_effects;
 mod table;
@@ -33,6 +35,7 @@ pub use access::{
 };
 pub use api_key::{AddApiKey, ApiKeyId, RemoveApiKey};
 pub use cell::{CellCommand, CellGateways};
+pub use cell_map::{CellId, CellInfo, CellMap, CellMove, CellPhase, ShardOwner};
 pub use device::{ALL_DEVICES, DeviceId, PRIMARY_DEVICE, Session, is_valid_user};
 pub use device_keys::{ClaimKey, EnqueueForDevices, PublishKeys, SetDeviceList, SetListedDevices};
 pub use entry::{DecodedCommand, EntryBuilder, EntryReader, PushError};
@@ -53,6 +56,7 @@ pub use reply::{
 pub use revocation::{ClaimWithToken, Erase, ResumeTab, Revoke};
 pub use session::{Claim, ForgetPushToken, NO_PUSH_TOKEN, Release, Sweep, Unregister};
 pub use shard::{Init, RequireFormat, Rules};
+pub use shard_range::ShardRange;
 pub use split::{HandOverCommand, SplitCommand};
 pub use step_effects::StepEffects;
 pub use value::{FieldAction, ValueCondition, ValueOperation, WriteValue};

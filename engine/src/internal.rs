@@ -3,17 +3,18 @@
 pub use crate::{
     command::{
         AccessChange, AccessCommand, AccessMark, AccessPolicy, Ack, AckReply, AddApiKey, ApiKeyId,
-        BeginMoves, BudgetCharge, CancelClaim, CellCommand, CellGateways, Claim, ClaimKey,
-        ClaimReply, ClaimWithToken, ClaimedKey, Command, DeviceEnqueueReply, EndIncarnation,
-        EndMove, Enqueue, EnqueueForDevices, EnqueueFromUser, EnqueueReply, EntryBuilder,
-        EntryReader, Erase, FieldAction, ForgetPushToken, GatewayKind, HandOverCommand, Init,
-        InitCluster, KeyClaimReply, MarkId, MarkedCommand, MoveEnd, MoveStep, NO_PUSH_TOKEN,
-        NodeState, NoteMove, PlacementIntent, PublishKeys, Purge, PurgeReply, PushError,
-        RaiseFormat, ReadmitNode, RegisterGateway, RegisterReply, Release, ReleaseReply,
-        RemoveApiKey, ReplicaMove, Reply, RequireFormat, ResumeTab, Revoke, RevokeReply,
-        SetDeviceList, SetListedDevices, SetNode, SetNodeState, SetPlacement, SplitCommand,
-        StepEffects, Sweep, SweepReply, TabRefusal, Unregister, UnregisterReply, ValueBatch,
-        ValueCondition, ValueOperation, ValueOutcome, ValueReply, WriteValue,
+        BeginMoves, BudgetCharge, CancelClaim, CellCommand, CellGateways, CellId, CellInfo,
+        CellMap, CellMove, CellPhase, Claim, ClaimKey, ClaimReply, ClaimWithToken, ClaimedKey,
+        Command, DeviceEnqueueReply, EndIncarnation, EndMove, Enqueue, EnqueueForDevices,
+        EnqueueFromUser, EnqueueReply, EntryBuilder, EntryReader, Erase, FieldAction,
+        ForgetPushToken, GatewayKind, HandOverCommand, Init, InitCluster, KeyClaimReply, MarkId,
+        MarkedCommand, MoveEnd, MoveStep, NO_PUSH_TOKEN, NodeState, NoteMove, PlacementIntent,
+        PublishKeys, Purge, PurgeReply, PushError, RaiseFormat, ReadmitNode, RegisterGateway,
+        RegisterReply, Release, ReleaseReply, RemoveApiKey, ReplicaMove, Reply, RequireFormat,
+        ResumeTab, Revoke, RevokeReply, SetDeviceList, SetListedDevices, SetNode, SetNodeState,
+        SetPlacement, ShardOwner, ShardRange, SplitCommand, StepEffects, Sweep, SweepReply,
+        TabRefusal, Unregister, UnregisterReply, ValueBatch, ValueCondition, ValueOperation,
+        ValueOutcome, ValueReply, WriteValue,
     },
     format::{
         FORMAT_NEWEST, FORMAT_OLDEST, FORMAT_OLDEST_SERVED, FormatFeature, Formats, replayed,
@@ -22,20 +23,18 @@ pub use crate::{
     log::{EntryPayload, META_GROUP, Position, gather, group_of_shard},
     os::{MachineMemory, MemorySample},
     shard::{
-        ChangeQueue, ChangeQueueOptions, ExportHeader, Page, PendingStateHash, PublishedKeys,
-        Restoration, Shard, ShardOptions, SharedChangeLimit, StoredMessage,
+        ChangeQueue, ChangeQueueOptions, CompactionSchedule, ExportHeader, Page, PendingStateHash,
+        PublishedKeys, Restoration, Shard, ShardOptions, SharedChangeLimit, StoredMessage,
     },
     state::{
-        AccessMarks, AccessStatus, ActiveMove, ApiKeyInfo, CellId, CellInfo, CellMap, CellMove,
-        CellPhase, ClusterInfo, CompactUserPresence, DeviceSessions, GatewayInfo, HandOver,
-        HandOverPhase, LoginStatus, MailboxHistory, MetaState, NodeInfo, NodeRole, Placement,
-        PublishedKeyStatus, RevokedSessions, SenderAccess, SessionRecord, ShardOwner, ShardRange,
-        ShardSplit, StoredReport, UserPresence, ValueDraft, ValuePage, ValueSubscription,
-        parse_integer,
+        AccessMarks, AccessStatus, ActiveMove, ApiKeyInfo, ClusterInfo, CompactUserPresence,
+        DeviceSessions, GatewayInfo, HandOver, HandOverPhase, LoginStatus, MailboxHistory,
+        MetaState, NodeInfo, NodeRole, Placement, PublishedKeyStatus, RevokedSessions,
+        SenderAccess, SessionRecord, ShardSplit, StoredReport, UserPresence, ValueDraft, ValuePage,
+        ValueSubscription, parse_integer,
     },
     storage::{
-        backup, checkpoint::CheckpointMeta, compaction::CompactionSchedule, hold_data_dir, owner,
-        scrub, sections::SectionError,
+        backup, checkpoint::CheckpointMeta, hold_data_dir, owner, scrub, sections::SectionError,
     },
     store::{
         BackendFuture, StoreCommands, UpdateTurn, UpdateTurns, ValueBackend, cluster_values,
@@ -58,7 +57,7 @@ pub mod command {
 }
 
 pub mod directory_backend {
-    pub use crate::store::directory::backend::*;
+    pub use crate::store::directory::{backend::*, connection::WindowedConnection};
 }
 
 pub mod fs {

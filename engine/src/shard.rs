@@ -24,6 +24,7 @@ mod change_queue;
 mod checkpoint;
 mod client_reads;
 mod compact;
+mod compaction_schedule;
 mod current_session_index;
 mod damage;
 mod error;
@@ -55,15 +56,14 @@ use self::{
 };
 use crate::{
     budget::{BackgroundBudget, JobGuard, Urgency, is_job_urgent},
-    command::{HandOverCommand, Reply, Rules},
+    command::{HandOverCommand, Reply, Rules, ShardRange},
     format::FormatFeature,
     fs::{Files, ReadOnlyFiles},
     limits::{REPLAY_READ_BYTES, TRIM_RECORDS_MAX},
     log::{EntryPayload, GroupId, GroupState, Log, LogId, META_GROUP},
     planted,
     state::{
-        ApplyError, GroupHeader, HandOver, MetaState, ReplicatedState, ShardRange, ShardStats,
-        StateSnapshot,
+        ApplyError, GroupHeader, HandOver, MetaState, ReplicatedState, ShardStats, StateSnapshot,
     },
     storage::{
         body_files::{self, BodyFileUsage, BodyFiles},
@@ -74,6 +74,7 @@ use crate::{
 };
 
 pub use change_queue::{ChangeQueue, ChangeQueueOptions, SharedChangeLimit};
+pub use compaction_schedule::CompactionSchedule;
 pub use error::{
     CheckpointError, CheckpointLoadError, ExportError, FetchError, ImportError, ShardOpenError,
 };

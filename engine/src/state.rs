@@ -17,7 +17,6 @@
 //! | `marks`, `repeats` | let a call take effect once, however late its attempts arrive |
 //! | `hand_over` | gives half of the users to a new group |
 //! | `meta` | nodes, gateways and the placement of replicas |
-//! | `cell_map`, `shard_range` | which cell has a shard, and which shard has a user or key |
 //! | `seqlock` | lets readers without a lock detect a concurrent write |
 //! | `snapshot` | the state as of one entry, for checkpoints and exports |
 //!
@@ -28,7 +27,6 @@
 //! Message bodies are not part of this state. It stores only their locations on disk.
 
 mod apply;
-mod cell_map;
 mod hand_over;
 mod header;
 mod marks;
@@ -36,12 +34,10 @@ mod messaging;
 mod meta;
 mod repeats;
 mod seqlock;
-mod shard_range;
 mod snapshot;
 mod values;
 
 pub use apply::ApplyError;
-pub use cell_map::{CellId, CellInfo, CellMap, CellMove, CellPhase, ShardOwner};
 pub(crate) use header::GroupHeader;
 pub use header::{HandOver, HandOverPhase};
 pub(crate) use marks::MarkBuckets;
@@ -69,7 +65,6 @@ pub use meta::{
     ShardSplit,
 };
 pub(crate) use meta::{decode_meta, encode_meta};
-pub use shard_range::ShardRange;
 pub(crate) use snapshot::StateSnapshot;
 pub(crate) use values::{
     DefragmentationProgress, ScanDirection, ValueSnapshot, decide, resolve_expiry,

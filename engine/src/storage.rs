@@ -13,7 +13,6 @@
 pub mod backup;
 pub(crate) mod body_files;
 pub(crate) mod checkpoint;
-pub(crate) mod compaction;
 pub(crate) mod id_files;
 pub mod owner;
 pub mod scrub;

@@ -7,8 +7,8 @@ use bytes::{BufMut, BytesMut};
 use super::placement::{decode_nodes, encode_nodes};
 use crate::{
     codec::{ByteReader, DecodeError, put_bytes_with_u16_len, put_count},
+    command::{CellId, CellMap},
     limits::{ADDRESS_BYTES_MAX, NODES_MAX},
-    state::{CellId, CellMap},
 };
 
 /// Bytes of the map of cells, and of the list of one cell's gateways.

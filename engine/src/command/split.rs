@@ -4,8 +4,8 @@ use bytes::{BufMut, BytesMut};
 
 use crate::{
     codec::{ByteReader, DecodeError},
+    command::ShardRange,
     log::GroupId,
-    state::ShardRange,
 };
 
 /// A step of a [`ShardSplit`](crate::state::ShardSplit), in the meta group. An outdated one is `Fenced`.

@@ -17,11 +17,9 @@ use super::{CheckpointError, ImportError, Shard, export};
 use crate::{
     budget::Urgency,
     codec::ByteReader,
+    command::ShardRange,
     log::{GroupId, LogId, Position},
-    state::{
-        GroupHeader, MessageLocation, MetaState, ReplicatedState, ShardRange, ShardStats,
-        StateSnapshot,
-    },
+    state::{GroupHeader, MessageLocation, MetaState, ReplicatedState, ShardStats, StateSnapshot},
     storage::{
         checkpoint::CheckpointMeta,
         sections::SectionReader,

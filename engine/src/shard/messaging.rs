@@ -7,10 +7,12 @@ use siphasher::sip128::SipHasher24;
 
 use super::Shard;
 use crate::{
-    command::{AccessPolicy, Claim, ClaimReply, CommandStatus, DeviceId, MarkId, Session},
+    command::{
+        AccessPolicy, Claim, ClaimReply, CommandStatus, DeviceId, MarkId, Session, ShardRange,
+    },
     state::{
         AccessMarks, AccessStatus, CompactUserPresence, DeviceSessions, MailboxStat,
-        PublishedKeyStatus, RevokedSessions, SenderAccess, SessionRecord, ShardRange, StoredReport,
+        PublishedKeyStatus, RevokedSessions, SenderAccess, SessionRecord, StoredReport,
         UserPresence,
     },
 };

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use super::{FetchError, Shard};
 use crate::{
     budget::Urgency,
-    command::{Command, EntryReader, copy_as_paced, read_stamp_ms},
+    command::{Command, EntryReader, ShardRange, copy_as_paced, read_stamp_ms},
     fs::read_pool::copy_to_buffer,
     limits::{
         EXPIRED_VALUES_PER_ENTRY, EXPIRED_VALUES_PER_PACED_COMMAND, HURRIED_EXPIRY_PIECE_VALUES,
@@ -21,10 +21,7 @@ use crate::{
     },
     log::Position,
     os::release_freed_memory,
-    state::{
-        DefragmentationProgress, ScanDirection, ShardRange, ValuePage, ValueSnapshot,
-        ValueSubscription,
-    },
+    state::{DefragmentationProgress, ScanDirection, ValuePage, ValueSnapshot, ValueSubscription},
     value::{
         FileLocation, NameRange, NamespaceStats, Value, ValueChange, ValueInfo, ValueKey,
         ValueRecord, ValueStats,

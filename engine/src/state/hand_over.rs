@@ -11,11 +11,10 @@ use super::{
     header::{HandOver, HandOverPhase},
 };
 use crate::{
-    command::{CommandStatus, HandOverCommand},
+    command::{CommandStatus, HandOverCommand, ShardRange},
     format::replayed::{FORMAT_DATES, FORMAT_SMALL_TRIMS, FORMAT_UNLIMITED_REVOCATIONS},
     limits::{SHARDS_MAX, TRIM_RECORDS_MAX, USER_BUCKETS, VALUE_BUCKETS},
     log::GroupId,
-    state::ShardRange,
     value::{KeyRouting, ValueKey},
 };
 

@@ -4,11 +4,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::{
     codec::{ByteReader, DecodeError, put_count},
-    command::Rules,
+    command::{Rules, ShardRange},
     format::FORMAT_NEWEST,
     limits::{GENERATION_MAX, SHARDS_MAX},
     log::{GroupId, LogId, Position},
-    state::ShardRange,
     time::Calendar,
     value::KeyRouting,
 };

@@ -11,11 +11,14 @@ mod tests;
 use std::collections::BTreeMap;
 
 use crate::{
-    command::{AddApiKey, ApiKeyId, CellGateways, Command, CommandStatus, RaiseFormat, Reply},
+    command::{
+        AddApiKey, ApiKeyId, CellGateways, CellId, CellMap, Command, CommandStatus, RaiseFormat,
+        Reply,
+    },
     format::{FORMAT_OLDEST_SERVED, FormatFeature, replayed::FORMAT_HASH_TAGS},
     limits::API_KEYS_MAX,
     redacted::redacted_debug,
-    state::{ApplyContext, CellId, CellMap},
+    state::ApplyContext,
     value::KeyRouting,
 };
 

@@ -26,7 +26,7 @@ pub mod blocking;
 #[allow(missing_docs, reason = "only for the crates of this workspace")]
 mod changed_users;
 mod checks;
-mod connection;
+pub(crate) mod connection;
 #[allow(missing_docs, reason = "only for the crates of this workspace")]
 mod connection_table;
 mod error;

@@ -27,8 +27,7 @@ use crate::{
         WATCH_EXPIRY_INTERVAL,
     },
     os::{MachineMemory, MemorySample, monotonic_time},
-    shard::{CheckpointError, Shard},
-    storage::compaction::CompactionSchedule,
+    shard::{CheckpointError, CompactionSchedule, Shard},
     time::Clock,
 };
 

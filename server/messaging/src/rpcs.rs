@@ -50,6 +50,7 @@ rpc_table! {
     }
     ClaimService::Cancel for [Gateway, Operator] {
         check: check_batch(&request, request.items.len()),
+        check: store.replicas.check_initialized(),
         forward: CancelClaim,
         split: CancelClaimRequest.items[v1::cancel_claim_request::Item] => cancel_claim_response,
         by: |item| user_of(&item.device),
@@ -222,6 +223,7 @@ rpc_table! {
     // Revoking the logins of users, and erasing users.
     UserService::Revoke for [Operator] {
         check: check_batch(&request, request.devices.len()),
+        check: store.replicas.check_initialized(),
         check: valid(validate::request_id(&request.request_id)),
         forward: Revoke,
         split: RevokeRequest.devices[v1::DeviceRef] => revoke_response,
@@ -231,6 +233,7 @@ rpc_table! {
     }
     UserService::Erase for [Operator] {
         check: check_batch(&request, request.users.len()),
+        check: store.replicas.check_initialized(),
         check: valid(validate::request_id(&request.request_id)),
         forward: Erase,
         split: EraseRequest.users[bytes::Bytes] => erase_response,
@@ -279,6 +282,7 @@ rpc_table! {
             "Change without `is_from_device`",
         ),
         check: check_batch(&request, request.items.len()),
+        check: store.replicas.check_initialized(),
         check: valid(validate::request_id(&request.request_id)),
         forward: ChangeAccess,
         split: ChangeAccessRequest.items[v1::change_access_request::Item] => change_access_response,
@@ -295,6 +299,7 @@ rpc_table! {
     }
     AccessService::Check for [Gateway, Operator] {
         check: check_batch(&request, request.items.len()),
+        check: store.replicas.check_initialized(),
         forward: CheckAccess,
         split: CheckAccessRequest.items[v1::check_access_request::Item] => check_access_response,
         by: |item| &item.user,
@@ -303,6 +308,7 @@ rpc_table! {
     }
     AccessService::Charge for [Gateway, Operator] {
         check: check_batch(&request, request.items.len()),
+        check: store.replicas.check_initialized(),
         check: valid(validate::request_id(&request.request_id)),
         forward: Charge,
         split: ChargeRequest.items[v1::charge_request::Item] => charge_response,

@@ -31,13 +31,13 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::user_map::UserMap;
 use crate::{
-    command::{AccessCommand, AccessMark, BudgetCharge, CommandStatus},
+    command::{AccessCommand, AccessMark, BudgetCharge, CommandStatus, ShardRange},
     limits::{
         BUDGETS, DEBT_MS_MAX, NEW_RECIPIENTS_BUDGET, RECIPIENTS_MAX, USER_BUCKETS,
         USER_REPORT_BYTES_MAX, USER_REPORTS_MAX,
     },
     redacted::redacted_debug,
-    state::{ApplyContext, ShardRange},
+    state::ApplyContext,
 };
 
 pub use list::{AccessMarks, AccessStatus, SenderAccess};

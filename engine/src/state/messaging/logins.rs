@@ -24,14 +24,14 @@ use super::{
 use crate::{
     command::{
         ALL_DEVICES, Claim, ClaimReply, ClaimWithToken, CommandStatus, DeviceId, Erase, EraseReply,
-        PRIMARY_DEVICE, Reply, ResumeTab, Revoke, RevokeReply, Session,
+        PRIMARY_DEVICE, Reply, ResumeTab, Revoke, RevokeReply, Session, ShardRange,
     },
     format::{
         FORMAT_USER_TOKENS,
         replayed::{FORMAT_LASTING_REVOCATIONS, FORMAT_UNLIMITED_REVOCATIONS},
     },
     limits::{EXPIRED_REVOCATIONS_PER_ENTRY, REVOCATIONS_MAX},
-    state::{ApplyContext, GroupHeader, ShardRange, values::ValueState},
+    state::{ApplyContext, GroupHeader, values::ValueState},
     value::ValueKey,
 };
 

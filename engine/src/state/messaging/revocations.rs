@@ -26,9 +26,8 @@ use super::position_list::{PositionList, Positioned};
 use crate::{
     budget::count_record,
     codec::{ByteReader, DecodeError},
-    command::{ALL_DEVICES, DeviceId, is_valid_user},
+    command::{ALL_DEVICES, DeviceId, ShardRange, is_valid_user},
     limits::{REVOCATION_LIFE_MS, REVOCATIONS_MAX, USER_BYTES_MAX},
-    state::ShardRange,
 };
 
 /// In an encoded position, which has only 63 bits.

@@ -19,11 +19,13 @@ use bytes::{BufMut, BytesMut};
 use super::MetaState;
 use crate::{
     codec::{ByteReader, DecodeError, put_count},
-    command::{CellCommand, CellGateways, CommandStatus, GatewayKind, SplitCommand},
+    command::{
+        CellCommand, CellGateways, CellId, CellMap, CellPhase, CommandStatus, GatewayKind,
+        ShardOwner, ShardRange, SplitCommand,
+    },
     format::replayed::FORMAT_VALUES,
     limits::SHARDS_MAX,
     log::{GroupId, group_of_shard},
-    state::{CellId, CellMap, CellPhase, ShardOwner, ShardRange},
     value::KeyRouting,
 };
 

@@ -24,8 +24,8 @@ use super::{
 };
 use crate::{
     budget::count_record,
+    command::ShardRange,
     limits::{SMALL_VALUE_BYTES_MAX, USER_VALUES_MAX},
-    state::ShardRange,
     value::{
         EpochGuard, Fields, KeyRouting, NEVER, NameRange, NamespaceStats, RecordBlock, RecordSize,
         ValueChange, ValueKey, ValueKind, ValueRecord, ValueStats,

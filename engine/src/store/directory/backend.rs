@@ -14,7 +14,6 @@ use super::{
 };
 pub use super::{
     changed_users::{ChangedUsers, UserMark},
-    connection::WindowedConnection,
     connection_table::{ConnectionSignal, ConnectionTable, LocalGateways, SessionChange},
     fetched_pages::{FetchedPage, FetchedPages},
     types::{device_session, device_status},

@@ -12,7 +12,10 @@ mod reply_digest;
 
 use std::{fs, path::Path};
 
-use switchboard_engine::{GroupId, LogId, Session, internal::{EnqueueReply, EntryPayload, Reply, log::Record}};
+use switchboard_engine::{
+    GroupId, LogId, Session,
+    internal::{EnqueueReply, EntryPayload, Reply, log::Record},
+};
 
 use super::{golden::from_hex, support::TestReplica};
 

@@ -8,8 +8,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::AccessTable;
 use crate::{
     codec::{ByteReader, DecodeError, put_count},
-    command::{ALL_DEVICES, DeviceId},
-    state::ShardRange,
+    command::{ALL_DEVICES, DeviceId, ShardRange},
     value::FieldTree,
 };
 

@@ -70,7 +70,9 @@ async fn relay(
             from_caller.read_exact(&mut frame[FRAME_HEAD_BYTES..]).await.ok()?;
             // Sending fails unless a test observes the frames.
             let _ = observers.send((caller_address, frame.clone()));
-            if frame[3] == DATA_FRAME && std::mem::take(&mut is_first_data) {
+            // A node begins with an empty request for the release, and says hello afterwards.
+            let has_content = frame[3] == DATA_FRAME && len > MESSAGE_HEAD_BYTES;
+            if has_content && std::mem::take(&mut is_first_data) {
                 *caller_id.lock() =
                     Some(read_hello(&frame).map_or(CLIENT, |hello| hello.from_node_id));
             }

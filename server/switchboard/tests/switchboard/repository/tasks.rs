@@ -27,7 +27,7 @@ const DIRECT_SPAWNS: &[(&str, usize)] = &[
     ("server/chat/src/routing/chat_api.rs", 1),
     ("server/gateway/src/connection_task/key_requests.rs", 1),
     ("server/gateway/src/connection_task/token_renewal.rs", 1),
-    ("server/gateway/src/gateway.rs", 4),
+    ("server/gateway/src/gateway.rs", 2),
     ("server/gateway/src/login/accept.rs", 3),
     ("server/gateway/src/sessions/delivery_service.rs", 1),
     ("server/gateway/src/sessions/drain_service.rs", 1),

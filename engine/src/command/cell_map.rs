@@ -4,9 +4,9 @@ use bytes::{BufMut, BytesMut};
 
 use crate::{
     codec::{ByteReader, DecodeError, put_bytes_with_u16_len, put_count, put_strings},
+    command::ShardRange,
     limits::{ADDRESS_BYTES_MAX, CELLS_MAX, NAME_BYTES_MAX, SHARDS_MAX},
     log::{GroupId, Position},
-    state::ShardRange,
     value::KeyRouting,
 };
 

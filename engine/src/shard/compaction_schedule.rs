@@ -19,10 +19,10 @@
 
 use std::{sync::Arc, time::Duration};
 
+use super::Shard;
 use crate::{
     limits::{COMPACTION_AFTER_OPEN, COMPACTION_DELAY_ROUNDS, COMPACTION_INTERVAL},
     log::{Log, SpaceLevel},
-    shard::Shard,
     time::Clock,
 };
 
