@@ -228,7 +228,8 @@ class Connection:
         if "ack" in frame:
             ack = {**self.session, "up_to_seq": int(frame["ack"])}
             if ack["up_to_seq"] > self.delivered_seq:
-                return  # The device may owe this from before a reconnect. It gets the message again.
+                # The device may owe this from before a reconnect. It gets the message again.
+                return
             result = await self.gateway.write("Mailbox", "Ack", ack)
             if enum_name(result, "status") != "OK":
                 self.close("RELEASED")
