@@ -155,10 +155,11 @@ impl PeerNodes {
 
 #[cfg(test)]
 mod tests {
-    use std::{sync::Arc, time::Duration};
+    use std::sync::Arc;
 
     use switchboard_engine::internal::{Formats, NodeInfo};
     use switchboard_transport::Credentials;
+    use tokio::io::AsyncReadExt as _;
 
     use crate::cluster::peers::{PeerNodes, membership::Membership};
 
@@ -182,9 +183,8 @@ mod tests {
         .expect("an empty directory opens");
         peers.table.write().membership = Some(Arc::new(membership));
         peers.connect([1; 16]);
-        while !peers.is_connected(2) {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
+        let (mut connection, _) = loading.accept().await.expect("a link connects");
+        connection.read_u8().await.expect("the link begins to speak");
         assert_eq!(peers.open_link_count(), 0, "no stream from that node is expected yet");
         peers.disconnect();
     }

@@ -347,7 +347,8 @@ mod tests {
         let stop = CancellationToken::new();
         let target = PeerTarget {
             address: address.to_string(),
-            hello: PeerHello::default(),
+            // A link to another cell takes calls before its peer has answered anything.
+            hello: PeerHello { is_from_other_cell: true, ..PeerHello::default() },
             own_cluster: OwnClusterSource::default(),
             credentials: Credentials::default(),
             removal: CancellationToken::new(),
