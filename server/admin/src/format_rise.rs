@@ -21,6 +21,9 @@ use crate::{
 
 /// How long a founder has to raise the format, after all shards have their voters.
 const FOUNDER_HEAD_START: Duration = Duration::from_secs(2);
+/// The same, if this node has seen the founding. A founder of 0.8.0 never raises the format beside a
+/// newer node.
+const FOUNDER_WAIT_MAX: Duration = Duration::from_secs(30);
 
 pub(crate) struct FormatRise {
     replicas: Arc<Replicas>,
@@ -62,7 +65,13 @@ impl FormatRise {
     async fn try_rise(&self) -> Result<(), Status> {
         let has_oldest_format = || self.replicas.active_format() == FORMAT_OLDEST;
         if has_oldest_format() && self.has_started_empty {
-            return Ok(());
+            if !self.is_founded() {
+                return Ok(());
+            }
+            sleep(FOUNDER_WAIT_MAX).await;
+            if !has_oldest_format() {
+                return Ok(());
+            }
         }
         // After a restart, this node may not have applied the entry that has raised the format.
         self.read_points.catch_up_with_leader(self.replicas.meta()).await?;
