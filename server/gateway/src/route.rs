@@ -130,7 +130,7 @@ impl ChatStreams {
         }
     }
 
-    /// Whether a chat process has asked for reports of waits for keys.
+    /// True if a chat process wants to know when a device waits for another user's keys.
     pub(crate) fn wants_connection_reports(&self) -> bool {
         self.streams.read().iter().any(|stream| stream.wants_connection_reports())
     }

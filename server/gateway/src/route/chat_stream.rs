@@ -64,8 +64,7 @@ pub(crate) struct ChatStream {
     delay: RouteDelay,
     /// Notified when the answer to a direct receipt begins to wait.
     answer_queued: Notify,
-    /// Whether the chat process has asked for reports of waits for keys on the open
-    /// stream.
+    /// True if this stream's chat process wants to know when a device waits for keys.
     wants_connection_reports: AtomicBool,
 }
 

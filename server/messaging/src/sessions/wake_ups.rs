@@ -41,7 +41,8 @@ use crate::{
     limits::{RECONNECT_GRACE, WAKE_UPS_MAX},
 };
 
-/// The pages that are read of one mailbox, in messages. Usually the first message decides.
+/// The sizes of the successive reads of a mailbox. The first is small, because its one message
+/// usually shows that the device needs a wake-up.
 const PAGE_MESSAGES_MAX: [usize; 3] = [1, 32, 1_024];
 const PAGE_BYTES_MAX: usize = 1024 * 1024;
 

@@ -148,7 +148,7 @@ impl<'a> EventSource<'a> {
         }
     }
 
-    /// Tries one node after the other.
+    /// Asks the nodes in turn, until one of them opens the event stream.
     async fn open_at_any_node(self) -> EventStream {
         let mut backoff = self.core().backoff();
         let mut failures = 0;

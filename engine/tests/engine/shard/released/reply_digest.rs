@@ -41,7 +41,7 @@ impl ReplyDigest {
         self.add_sessions(&reply.sessions);
     }
 
-    /// The first number stands for the kind of the reply.
+    /// Adds a number for the variant of `reply`, and then its fields.
     fn add_reply(&mut self, reply: &Reply) {
         match reply {
             Reply::Done(status) => self.add(&[1, *status as u64]),

@@ -1,4 +1,4 @@
-//! The reports of one replica that no chat process may have got yet. Does no I/O.
+//! Keeps the reports of one replica until a chat process has confirmed them. Does no I/O.
 
 use std::{collections::VecDeque, time::Duration};
 
