@@ -5,8 +5,12 @@ use std::collections::BTreeMap;
 use switchboard_raft::{NodeId, NodeMemoryLimit};
 
 use crate::{
-    layout::ReplicaLayout, limits::REPLICAS_PER_SHARD, meta_voters::choose_first_voters,
-    planner::plan_rounds, view::PlacementView,
+    layout::ReplicaLayout,
+    limits::REPLICAS_PER_SHARD,
+    meta_voters::choose_first_voters,
+    planner::plan_rounds,
+    scale::Weighing,
+    view::{PlacementView, ResourceBytes},
 };
 
 pub struct FirstPlacement {
@@ -15,22 +19,22 @@ pub struct FirstPlacement {
     pub meta_voters: Vec<NodeId>,
 }
 
-/// `zones` has each node with its zone, which is empty if unknown. `value_bytes` has each shard with the
-/// memory of its values. The nodes do not run yet, so they count as equally large.
+/// `zones` has each node with its zone, which is empty if unknown. `memory_bytes` has each shard with the
+/// memory of all its data. The nodes do not run yet, so they count as equal, and as barely large enough.
 pub fn plan_first_placement(
     zones: &BTreeMap<NodeId, String>,
-    value_bytes: &BTreeMap<u32, u64>,
+    memory_bytes: &BTreeMap<u32, u64>,
 ) -> FirstPlacement {
-    let mut view = PlacementView::default();
+    let mut view = PlacementView { weighing: Weighing::ForMemory, ..PlacementView::default() };
     for (id, zone) in zones {
         view.add_node(*id, zone.clone(), NodeMemoryLimit::fixed(u64::MAX));
     }
-    for (shard, bytes) in value_bytes {
-        view.add_shard(*shard, Vec::new(), *bytes);
+    for (shard, bytes) in memory_bytes {
+        view.add_shard(*shard, Vec::new(), ResourceBytes { memory: *bytes, ..Default::default() });
     }
 
     let mut layout = ReplicaLayout::new(&view);
-    let mut shards = Vec::from_iter(value_bytes.keys().copied());
+    let mut shards = Vec::from_iter(memory_bytes.keys().copied());
     layout.sort_heaviest_first(&mut shards);
     for shard in shards {
         for _ in 0..REPLICAS_PER_SHARD {
@@ -82,9 +86,9 @@ mod tests {
     #[test]
     fn a_large_shard_gets_nodes_of_its_own() {
         let zones = (1..=6).map(|node| (node, String::new())).collect();
-        let mut value_bytes = BTreeMap::from_iter((0..8).map(|shard| (shard, 5 << 20)));
-        value_bytes.insert(5, 60 << 20);
-        let placement = plan_first_placement(&zones, &value_bytes);
+        let mut memory_bytes = BTreeMap::from_iter((0..8).map(|shard| (shard, 5 << 20)));
+        memory_bytes.insert(5, 60 << 20);
+        let placement = plan_first_placement(&zones, &memory_bytes);
         assert!(placement.replicas[&5].iter().all(|node| count_replicas(&placement, *node) == 1));
     }
 

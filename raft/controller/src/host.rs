@@ -16,8 +16,10 @@ use crate::{
 pub struct NodeReport {
     pub fault: Option<NodeFault>,
     pub limits: ResourceBytes,
-    /// How the limit for values depends on the number of replicas. `None` if it is unknown.
-    pub value_limit: Option<NodeMemoryLimit>,
+    /// How the limits of memory depend on the number of replicas. `None` if it is unknown.
+    pub memory_limit: Option<NodeMemoryLimit>,
+    /// The memory of its machine or container. 0 if it is unknown.
+    pub machine_bytes: u64,
     /// The size of each replica on the node, by shard.
     pub replicas: BTreeMap<u32, ResourceBytes>,
 }

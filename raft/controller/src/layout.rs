@@ -7,6 +7,7 @@ use switchboard_raft::NodeId;
 
 use crate::{
     error::PlacementError,
+    node_load::{LoadRank, NodeLoad, ZoneId},
     planted_bugs,
     scale::LoadScale,
     view::{NodeFault, PlacementShard, PlacementView, Resource, ResourceBytes, Shortage},
@@ -15,33 +16,12 @@ use crate::{
 /// A new replica must leave one in this many bytes of each resource free.
 const HEADROOM_DIVISOR: u64 = 20;
 
-/// A zone goes by the lowest id of its nodes, because numbers are faster to compare than names.
-pub(crate) type ZoneId = NodeId;
-
-/// A member with its replicas.
+/// The real sizes of a node's replicas. Its [`NodeLoad`] has their weights.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct NodeLoad {
-    pub(crate) id: NodeId,
-    pub(crate) zone: ZoneId,
-    pub(crate) keeps_replicas: bool,
-    pub(crate) is_sound: bool,
-    pub(crate) replicas: usize,
-    weight: f64,
-    capacity: f64,
-    counted_bytes: u64,
+struct NodeUsage {
+    counted: ResourceBytes,
     /// Includes the replicas that are leaving, because others may arrive first.
-    bytes: ResourceBytes,
-}
-
-impl NodeLoad {
-    /// See [`LoadScale`].
-    pub(crate) fn load(&self) -> f64 {
-        self.weight / self.capacity
-    }
-
-    pub(crate) fn load_with(&self, further_weight: f64) -> f64 {
-        (self.weight + further_weight) / self.capacity
-    }
+    peak: ResourceBytes,
 }
 
 /// How the number of a shard's zones changes if one of its replicas goes to another node.
@@ -64,10 +44,12 @@ impl ZoneGain {
 #[derive(Clone)]
 pub(crate) struct ReplicaLayout<'a> {
     view: &'a PlacementView,
-    scale: LoadScale,
+    pub(crate) scale: LoadScale,
     replicas: BTreeMap<u32, Vec<NodeId>>,
     /// Sorted by id.
     nodes: Vec<NodeLoad>,
+    /// In the order of `nodes`.
+    usages: Vec<NodeUsage>,
     /// The number of zones with a node that is meant to have replicas.
     zone_count: usize,
 }
@@ -88,6 +70,7 @@ fn list_nodes(view: &PlacementView, scale: &LoadScale) -> Vec<NodeLoad> {
             zone: if node.zone.is_empty() { id } else { *zones.entry(&node.zone).or_insert(id) },
             keeps_replicas: node.keeps_replicas(),
             is_sound: node.fault.is_none(),
+            size: scale.size(id),
             capacity: scale.capacity(id),
             ..NodeLoad::default()
         });
@@ -102,7 +85,8 @@ impl<'a> ReplicaLayout<'a> {
         let nodes = list_nodes(view, &scale);
         let zones = nodes.iter().filter(|node| node.keeps_replicas).map(|node| node.zone);
         let zone_count = BTreeSet::from_iter(zones).len();
-        let mut layout = Self { view, scale, replicas: BTreeMap::new(), nodes, zone_count };
+        let usages = vec![NodeUsage::default(); nodes.len()];
+        let mut layout = Self { view, scale, replicas: BTreeMap::new(), nodes, usages, zone_count };
         for (shard, placed) in &view.shards {
             layout.replicas.insert(*shard, placed.replicas.clone());
             for node in &placed.replicas {
@@ -127,19 +111,17 @@ impl<'a> ReplicaLayout<'a> {
 
     fn add_replica(&mut self, shard: &PlacementShard, node: NodeId) {
         let Some(index) = self.index_of(node) else { return };
-        let node = &mut self.nodes[index];
-        node.replicas += 1;
-        node.weight += self.scale.weight(shard);
-        node.counted_bytes = node.counted_bytes.saturating_add(shard.counted_bytes());
-        node.bytes = node.bytes.combine(shard.size, u64::saturating_add);
+        self.nodes[index] = self.nodes[index].with(self.scale.weight(shard));
+        let usage = &mut self.usages[index];
+        usage.counted = usage.counted.plus(shard.counted_size());
+        usage.peak = usage.peak.plus(shard.size);
     }
 
     fn remove_replica(&mut self, shard: &PlacementShard, node: NodeId) {
         let Some(index) = self.index_of(node) else { return };
-        let node = &mut self.nodes[index];
-        node.replicas = node.replicas.saturating_sub(1);
-        node.weight -= self.scale.weight(shard);
-        node.counted_bytes = node.counted_bytes.saturating_sub(shard.counted_bytes());
+        self.nodes[index] = self.nodes[index].without(self.scale.weight(shard));
+        let usage = &mut self.usages[index];
+        usage.counted = usage.counted.minus(shard.counted_size());
     }
 
     pub(crate) fn nodes(&self) -> &[NodeLoad] {
@@ -167,41 +149,57 @@ impl<'a> ReplicaLayout<'a> {
         apply_move(self.nodes_of(moved.shard), moved)
     }
 
-    pub(crate) fn weight(&self, shard: u32) -> f64 {
-        self.view.shards.get(&shard).map_or(0.0, |it| self.scale.weight(it))
+    pub(crate) fn weight(&self, shard: u32) -> ResourceBytes {
+        self.view.shards.get(&shard).map(|it| self.scale.weight(it)).unwrap_or_default()
     }
 
-    pub(crate) fn average_weight(&self) -> f64 {
-        let total: f64 = self.view.shards.values().map(|it| self.scale.weight(it)).sum();
-        total / self.view.shards.len().max(1) as f64
+    pub(crate) fn average_weight(&self) -> ResourceBytes {
+        let weights = self.view.shards.values().map(|it| self.scale.weight(it));
+        weights.fold(ResourceBytes::default(), ResourceBytes::plus).divide(self.view.shards.len())
     }
 
     /// Keeps the order of shards that weigh the same.
     pub(crate) fn sort_heaviest_first(&self, shards: &mut [u32]) {
-        shards.sort_by(|a, b| self.weight(*b).total_cmp(&self.weight(*a)));
+        let bulk = |shard: &u32| self.scale.bulk(self.weight(*shard));
+        shards.sort_by(|a, b| bulk(b).total_cmp(&bulk(a)));
     }
 
-    pub(crate) fn load(&self, node: NodeId) -> f64 {
-        self.node(node).map_or(0.0, NodeLoad::load)
+    /// `None` for a node that is no member.
+    pub(crate) fn rank(&self, node: NodeId) -> Option<LoadRank> {
+        self.node(node).map(|it| it.rank(self.scale.far_fullness))
     }
 
-    /// The share of its limit that the fullest node uses.
-    pub(crate) fn fullness_max(&self) -> f64 {
-        let keeping = self.nodes.iter().filter(|node| node.keeps_replicas);
-        let shares = keeping.map(|it| self.scale.fullness(it.id, it.replicas, it.counted_bytes));
-        shares.fold(0.0, f64::max)
+    /// True if a node that keeps its replicas is near one of its limits.
+    pub(crate) fn is_near_limit(&self) -> bool {
+        let mut keeping = self.nodes.iter().filter(|node| node.keeps_replicas);
+        keeping.any(|node| node.fullness() > self.scale.near_fullness)
     }
 
-    /// The share of its limit that the fuller of two nodes uses after a move. That can be the source,
-    /// because a configured limit may shrink with the number of replicas.
-    pub(crate) fn fullness_after(&self, moved: ReplicaMove) -> f64 {
-        let bytes = self.view.shards.get(&moved.shard).map_or(0, PlacementShard::counted_bytes);
-        let of_source = self.node(moved.from).map_or(0.0, |it| {
-            let counted_bytes = it.counted_bytes.saturating_sub(bytes);
-            self.scale.fullness(it.id, it.replicas.saturating_sub(1), counted_bytes)
+    /// The highest share of a limit that a node really uses.
+    pub(crate) fn used_share_max(&self) -> f64 {
+        let mut share_max = 0.0_f64;
+        for (node, usage) in self.nodes.iter().zip(&self.usages) {
+            if node.keeps_replicas {
+                let limits = self.scale.limits_with(node.id, node.replicas);
+                share_max = share_max.max(usage.counted.highest_share_of(limits));
+            }
+        }
+        share_max
+    }
+
+    /// The highest share of a limit that one of two nodes really uses after a move. That can be the
+    /// source, because a configured limit may shrink with the number of replicas.
+    pub(crate) fn used_share_after(&self, moved: ReplicaMove) -> f64 {
+        let size = self.view.shards.get(&moved.shard).map(PlacementShard::counted_size);
+        let size = size.unwrap_or_default();
+        let of_source = self.index_of(moved.from).map_or(0.0, |index| {
+            let replicas = self.nodes[index].replicas.saturating_sub(1);
+            let limits = self.scale.limits_with(moved.from, replicas);
+            self.usages[index].counted.minus(size).highest_share_of(limits)
         });
-        let of_target = self.node(moved.to).map_or(0.0, |it| {
-            self.scale.fullness(it.id, it.replicas + 1, it.counted_bytes.saturating_add(bytes))
+        let of_target = self.index_of(moved.to).map_or(0.0, |index| {
+            let limits = self.scale.limits_with(moved.to, self.nodes[index].replicas + 1);
+            self.usages[index].counted.plus(size).highest_share_of(limits)
         });
         of_source.max(of_target)
     }
@@ -242,7 +240,7 @@ impl<'a> ReplicaLayout<'a> {
     }
 
     /// The best move of one replica to an accepted node that is meant to have replicas: by zones, and
-    /// then to the node that ends emptiest.
+    /// then to the node that ends with the lowest [`LoadRank`].
     fn find_best_move(
         &self,
         shard: u32,
@@ -255,18 +253,19 @@ impl<'a> ReplicaLayout<'a> {
         let holders = self.nodes_of(shard);
         let mut best = None;
         let mut best_gain = isize::MIN;
-        let mut best_load = f64::INFINITY;
-        for node in &self.nodes {
-            let load = node.load_with(weight);
-            if !node.keeps_replicas || (best_gain == gain_max && load >= best_load) {
+        let mut best_rank = None;
+        for node in self.nodes.iter().filter(|node| node.keeps_replicas) {
+            let rank = node.with(weight).rank(self.scale.far_fullness);
+            let is_emptier = best_rank.is_none_or(|best| rank < best);
+            if best_gain == gain_max && !is_emptier {
                 continue;
             }
             let gain = zone_gain.with(node.zone);
-            let is_better = gain > best_gain || (gain == best_gain && load < best_load);
+            let is_better = gain > best_gain || (gain == best_gain && is_emptier);
             if is_better && !holders.contains(&node.id) && accepts(node) {
                 best = Some(ReplicaMove { shard, from, to: node.id });
                 best_gain = gain;
-                best_load = load;
+                best_rank = Some(rank);
             }
         }
         best
@@ -303,7 +302,10 @@ impl<'a> ReplicaLayout<'a> {
     ) -> Option<ReplicaMove> {
         let size = self.size_on_arrival(shard);
         let has_room = |node| {
-            Resource::ALL.into_iter().all(|it| self.check_room(shard, node, it, size).is_none())
+            let limits = self.limits(node);
+            Resource::ALL
+                .into_iter()
+                .all(|it| self.check_room(shard, node, it, size, limits).is_none())
         };
         self.find_best_move(shard, from, |node| node.is_sound && has_room(node.id))
     }
@@ -357,15 +359,17 @@ impl<'a> ReplicaLayout<'a> {
             let mut rooms = self.nodes_of(shard).iter().filter_map(|it| self.room(*it, resource));
             rooms.all(|room| room_after < room)
         };
-        let resources = Resource::ALL.into_iter();
-        resources.filter_map(|it| self.check_room(shard, node, it, size)).find(is_worse_than_now)
+        let check = |resource| self.check_room(shard, node, resource, size, self.limits(node));
+        Resource::ALL.into_iter().filter_map(check).find(is_worse_than_now)
     }
 
-    /// What a node lacks for the copy that it makes of its own replica during a split.
+    /// What a node lacks for the copy that it makes of its own replica during a split. The copy does
+    /// not count as stored data, so it may use all memory of the machine.
     pub(crate) fn find_split_shortage(&self, shard: u32, node: NodeId) -> Option<Shortage> {
         let size = self.size_on_arrival(shard);
-        let mut resources = [Resource::Memory, Resource::Disk].into_iter();
-        resources.find_map(|it| self.check_room(shard, node, it, size))
+        let memory = self.view.nodes.get(&node)?.machine_bytes;
+        let limits = ResourceBytes { values: 0, memory, ..self.limits(node) };
+        Resource::ALL.into_iter().find_map(|it| self.check_room(shard, node, it, size, limits))
     }
 
     fn check_room(
@@ -374,23 +378,25 @@ impl<'a> ReplicaLayout<'a> {
         node: NodeId,
         resource: Resource,
         size: ResourceBytes,
+        limits: ResourceBytes,
     ) -> Option<Shortage> {
-        let limit_bytes = self.limit(node, resource)?;
+        let limit_bytes = Some(limits.get(resource)).filter(|limit| *limit > 0)?;
         let used_after = self.used(node, resource).saturating_add(size.get(resource));
         let needed_bytes = used_after.saturating_add(limit_bytes / HEADROOM_DIVISOR);
         let shortage = Shortage { node, shard, resource, needed_bytes, limit_bytes };
         (needed_bytes > limit_bytes).then_some(shortage)
     }
 
-    fn limit(&self, node: NodeId, resource: Resource) -> Option<u64> {
-        Some(self.view.nodes.get(&node)?.limits.get(resource)).filter(|limit| *limit > 0)
+    fn limits(&self, node: NodeId) -> ResourceBytes {
+        self.view.nodes.get(&node).map(|it| it.limits).unwrap_or_default()
     }
 
     fn used(&self, node: NodeId, resource: Resource) -> u64 {
-        self.node(node).map_or(0, |it| it.bytes.get(resource))
+        self.index_of(node).map_or(0, |index| self.usages[index].peak.get(resource))
     }
 
     fn room(&self, node: NodeId, resource: Resource) -> Option<i128> {
-        Some(i128::from(self.limit(node, resource)?) - i128::from(self.used(node, resource)))
+        let limit = Some(self.limits(node).get(resource)).filter(|limit| *limit > 0)?;
+        Some(i128::from(limit) - i128::from(self.used(node, resource)))
     }
 }

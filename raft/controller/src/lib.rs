@@ -12,7 +12,7 @@
 //! | `observer`, `view` | what is, and what has been asked for |
 //! | `decision` | the next steps, as a pure function of the view |
 //! | `planner`, `layout` | which replica goes where |
-//! | `scale`, `balancer` | how full each node is, and the moves that relieve the fullest |
+//! | `scale`, `node_load`, `balancer` | how loaded each node is, and the moves that even that out |
 //! | `rebalance`, `room` | what a rebalance would gain, and what else would help |
 //! | `first_placement` | which replica goes where in a cluster that is restored |
 //! | `forecast` | when the replicas of a silent node will be replaced |
@@ -40,6 +40,7 @@ pub mod limits;
 mod meta_voters;
 mod move_steps;
 mod mover;
+mod node_load;
 mod observer;
 mod planner;
 pub mod planted_bugs;
@@ -62,6 +63,7 @@ pub use self::{
     host::{ControllerHost, NodeReport},
     move_steps::{MoveStepReport, MoveStepRequest, take_move_step},
     rebalance::{RebalancePlan, RoomChange, SplitAdvice, plan_rebalance},
+    room::measure_room_bytes,
     view::{NodeFault, PlacementView, ResourceBytes, find_majority_zone},
 };
 

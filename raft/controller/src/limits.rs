@@ -19,8 +19,14 @@ pub const META_VOTERS_MAX: usize = 5;
 
 // Plans
 
-/// A smaller shard counts as this large. So an empty cluster is spread by the sizes of its nodes.
+/// A shard with less memory counts as this large. So an empty cluster has a room too.
 pub(crate) const COUNTED_SHARD_BYTES_MIN: u64 = 1 << 20;
+/// Once a node uses more than this share of a limit, a rebalance relieves the fullest nodes.
+pub(crate) const NEAR_FULLNESS: f64 = 1.0 / 2.0;
+/// Up to this share of its limits, a node gets replicas by its size alone. The gap to
+/// [`NEAR_FULLNESS`] keeps one plan from undoing the last while the data grows and shrinks.
+pub(crate) const FAR_FULLNESS: f64 = 1.0 / 3.0;
+const _: () = assert!(FAR_FULLNESS < NEAR_FULLNESS);
 
 // Moves
 

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use crate::{
     host::NodeReport,
     planted_bugs,
+    scale::Weighing,
     view::{NodeFault, PlacementNode, PlacementShard, PlacementView, ResourceBytes},
 };
 
@@ -116,7 +117,7 @@ impl NodeObserver {
         let shards = (0..meta.shards()).filter_map(|it| Some((it, self.describe_shard(meta, it)?)));
         let mut view = PlacementView {
             version: meta.placement().version(),
-            ignores_sizes: false,
+            weighing: Weighing::AsReported,
             intent,
             nodes,
             shards: shards.collect(),
@@ -155,7 +156,8 @@ impl NodeObserver {
                 && observation.is_some_and(sheds_replica),
             is_lost: false,
             limits: report.map(|report| report.limits).unwrap_or_default(),
-            value_limit: report.and_then(|report| report.value_limit),
+            memory_limit: report.and_then(|report| report.memory_limit),
+            machine_bytes: report.map_or(0, |report| report.machine_bytes),
         }
     }
 

@@ -1,15 +1,15 @@
 //! Plans which replicas move, as a pure function of the view.
 //!
 //! The goals, in this order: no copy is missing; draining nodes are empty; full nodes have room; no copy is
-//! surplus; the replicas of a shard are in as many zones as possible; all nodes are equally full. Each
-//! move improves one goal and harms no earlier one, so planning terminates. A round has at most one move
-//! for each shard.
+//! surplus; the replicas of a shard are in as many zones as possible; no node is nearer to a limit than it
+//! must be; each node has replicas by its size. Each move improves one goal and harms no earlier one, so
+//! planning terminates. A round has at most one move for each shard.
 
 #[cfg(test)]
 mod tests;
 
 use std::{
-    cmp::Reverse,
+    cmp::{Ordering, Reverse},
     collections::{BTreeMap, BTreeSet},
 };
 
@@ -22,7 +22,8 @@ use crate::{
     layout::ReplicaLayout,
     limits::REPLICAS_PER_SHARD,
     list_ids,
-    view::{NodeFault, PlacementNode, PlacementView},
+    scale::LoadKind,
+    view::{NodeFault, PlacementNode, PlacementView, Resource},
 };
 
 /// The moves that can begin together.
@@ -256,7 +257,8 @@ impl RoundPlanner<'_> {
         moves.max_by(|a, b| {
             let by_zones =
                 self.layout.count_gained_zones(*a).cmp(&self.layout.count_gained_zones(*b));
-            by_zones.then(self.layout.load(a.from).total_cmp(&self.layout.load(b.from)))
+            let by_load = self.layout.rank(a.from).partial_cmp(&self.layout.rank(b.from));
+            by_zones.then(by_load.unwrap_or(Ordering::Equal))
         })
     }
 
@@ -285,13 +287,29 @@ impl RoundPlanner<'_> {
     }
 
     fn balance_loads(&mut self) {
+        let planned_count = self.round.moves.len();
+        if self.layout.is_near_limit() {
+            // Values come last, because they are a part of the memory.
+            for resource in [Resource::Memory, Resource::Disk, Resource::Values] {
+                if !self.layout.scale.is_even(resource) {
+                    self.balance_load(LoadKind::ShareOf(resource));
+                }
+            }
+        }
+        // A relief may need further rounds, and they could undo moves for the sake of numbers.
+        if self.round.moves.len() == planned_count {
+            self.balance_load(LoadKind::Replicas);
+        }
+    }
+
+    fn balance_load(&mut self, kind: LoadKind) {
         let mut replicas = Vec::new();
         for shard in self.list_movable_shards(|_| true) {
             let sources = self.list_sources(shard).into_iter();
             let keeping = sources.filter(|node| self.view.keeps_replicas(*node));
             replicas.extend(keeping.map(|node| (shard, node)));
         }
-        let mut balancer = Balancer::new(&self.layout, &replicas, self.is_forced);
+        let mut balancer = Balancer::new(&self.layout, kind, &replicas, self.is_forced);
         while let Some(moved) = balancer.find_move(&self.layout) {
             self.add_move(moved);
             balancer.record_move(&self.layout, moved);

@@ -14,9 +14,9 @@ use crate::{
     limits::REPLICAS_PER_SHARD,
     list_ids,
     planner::{plan_round, plan_rounds},
-    room::{Bottleneck, CLEAR_GAIN_FACTOR, ValueRoom, measure_room},
-    scale::{EQUAL_NODES_FACTOR, LoadScale},
-    view::PlacementView,
+    room::{Bottleneck, CLEAR_GAIN_FACTOR, MemoryRoom, measure_disk_room, measure_room},
+    scale::{EQUAL_NODES_FACTOR, LoadScale, Weighing},
+    view::{PlacementView, Resource},
 };
 
 /// Splits are tried up to this many shards for each node,
@@ -35,7 +35,7 @@ pub struct RebalancePlan {
     pub split: Option<SplitAdvice>,
 }
 
-/// The memory that all values together may take, before and after a plan.
+/// The memory that all data together may take, before and after a plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RoomChange {
     pub bytes_before: u64,
@@ -52,21 +52,21 @@ impl RoomChange {
     pub fn is_gain(self) -> bool {
         self.direction().is_gt()
     }
+
+    fn describe(self, subject: &str) -> String {
+        let before = self.bytes_before >> 20;
+        let after = self.bytes_after >> 20;
+        match self.direction() {
+            Ordering::Greater => format!("{subject} rises from {before} to {after} MiB"),
+            Ordering::Equal => format!("{subject} stays at {after} MiB"),
+            Ordering::Less => format!("warning: {subject} falls from {before} to {after} MiB"),
+        }
+    }
 }
 
 impl fmt::Display for RoomChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let before = self.bytes_before >> 20;
-        let after = self.bytes_after >> 20;
-        match self.direction() {
-            Ordering::Greater => {
-                write!(f, "the room for values rises from {before} to {after} MiB")
-            }
-            Ordering::Equal => write!(f, "the room for values stays at {after} MiB"),
-            Ordering::Less => {
-                write!(f, "warning: the room for values falls from {before} to {after} MiB")
-            }
-        }
+        f.write_str(&self.describe("the room in memory"))
     }
 }
 
@@ -91,15 +91,53 @@ pub fn plan_rebalance(mut view: PlacementView, is_forced: bool) -> RebalancePlan
         .map(|(before, after)| RoomChange { bytes_before: before.bytes, bytes_after: after.bytes });
     let mut remarks = Vec::from_iter(room.map(|room| room.to_string()));
     remarks.extend(end_room.as_ref().map(|room| room.bottleneck.to_string()));
+    remarks.extend(explain_disk_room(&view, &end));
+    let best_room = measure_best_room(&end);
+    remarks.extend(explain_unused_room(&end, end_room.as_ref(), best_room.as_ref()));
 
     let (mut obstacles, forbidden_reliefs) = explain_unfit_targets(&end);
     obstacles.extend(plan_round(&end).obstacles.iter().map(ToString::to_string));
     remarks.extend(forbidden_reliefs);
-    let split = advise_split(&end, end_room.as_ref());
+    let split = advise_split(&end, best_room.as_ref());
     if obstacles.is_empty() && split.is_none() {
         remarks.extend(explain_idle_nodes(&end));
     }
     RebalancePlan { rounds, obstacles, room, remarks, split }
+}
+
+/// Says nothing if the memory is full before any disk, both before and after the plan.
+fn explain_disk_room(view: &PlacementView, end: &PlacementView) -> Option<String> {
+    let before = measure_disk_room(view)?;
+    let after = measure_disk_room(end)?;
+    let change = RoomChange { bytes_before: before.bytes, bytes_after: after.bytes };
+    let change = change.describe("the room on disk");
+    if after.is_filled_first {
+        let node = after.fullest_node;
+        return Some(format!("{change}, and the disk of node {node} fills before the memory does"));
+    }
+    before.is_filled_first.then_some(change)
+}
+
+/// The room that a rebalance gives once the memory is short.
+fn measure_best_room(end: &PlacementView) -> Option<MemoryRoom> {
+    let (_, best) = plan_rounds(&PlacementView { weighing: Weighing::ForMemory, ..end.clone() });
+    measure_room(&best)
+}
+
+fn explain_unused_room(
+    end: &PlacementView,
+    room: Option<&MemoryRoom>,
+    best_room: Option<&MemoryRoom>,
+) -> Option<String> {
+    let best_bytes = best_room?.bytes;
+    let is_unused = best_bytes as f64 >= room?.bytes as f64 * CLEAR_GAIN_FACTOR;
+    (is_unused && !ReplicaLayout::new(end).is_near_limit()).then(|| {
+        format!(
+            "no node is near a limit, so the load counts more than the room. Once a node is half \
+             full, another rebalance raises the room to about {} MiB",
+            best_bytes >> 20
+        )
+    })
 }
 
 /// Names the nodes that would get further replicas, if they were sound and had room. Returns first those
@@ -109,7 +147,8 @@ fn explain_unfit_targets(end: &PlacementView) -> (Vec<String>, Vec<String>) {
     if unfit.is_empty() {
         return Default::default();
     }
-    let unfit_by_count = list_unfit_targets(&PlacementView { ignores_sizes: true, ..end.clone() });
+    let unfit_by_count =
+        list_unfit_targets(&PlacementView { weighing: Weighing::ByCount, ..end.clone() });
     let mut obstacles = Vec::new();
     let mut forbidden_reliefs = Vec::new();
     for (node, text) in unfit {
@@ -151,7 +190,8 @@ fn list_usable_nodes(view: &PlacementView) -> Vec<NodeId> {
 }
 
 fn explain_idle_nodes(end: &PlacementView) -> Option<String> {
-    if LoadScale::new(end).counts_replicas {
+    let scale = LoadScale::new(end);
+    if scale.counts_replicas() && scale.is_even(Resource::Disk) {
         return None;
     }
     let mut idle = list_usable_nodes(end);
@@ -161,18 +201,20 @@ fn explain_idle_nodes(end: &PlacementView) -> Option<String> {
         .then(|| format!("a replica on {nodes} would add no room, so none goes there"))
 }
 
-fn advise_split(end: &PlacementView, room: Option<&ValueRoom>) -> Option<SplitAdvice> {
+fn advise_split(end: &PlacementView, room: Option<&MemoryRoom>) -> Option<SplitAdvice> {
     let shards = end.shards.len();
     let usable = list_usable_nodes(end).len();
     if shards == 0 || usable <= REPLICAS_PER_SHARD {
         return None;
     }
-    if usable > shards * REPLICAS_PER_SHARD && LoadScale::new(end).counts_replicas {
+    if usable > shards * REPLICAS_PER_SHARD && LoadScale::new(end).counts_replicas() {
         let factor = usable.div_ceil(shards).next_power_of_two() as u32;
         return Some(SplitAdvice { factor, room_bytes: None });
     }
     let room = room?;
-    if matches!(room.bottleneck, Bottleneck::Setting | Bottleneck::Zones(_)) {
+    if matches!(room.bottleneck, Bottleneck::Setting | Bottleneck::Zones(_))
+        || measure_disk_room(end).is_some_and(|disk| disk.is_filled_first)
+    {
         return None;
     }
     let shards_max = TRIAL_SHARDS_MAX.min(usable * TRIAL_SHARDS_PER_NODE_MAX);
@@ -201,6 +243,5 @@ fn measure_room_after_split(view: &PlacementView, factor: u32) -> Option<u64> {
     for node in split.nodes.values_mut() {
         node.limits = node.limits.multiply(factor.into());
     }
-    let (_, end) = plan_rounds(&split);
-    measure_room(&end).map(|room| room.bytes)
+    measure_best_room(&split).map(|room| room.bytes)
 }

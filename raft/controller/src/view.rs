@@ -8,6 +8,7 @@ use switchboard_raft::{NodeId, NodeMemoryLimit};
 use crate::{
     limits::{BRIEF_FAULT_MAX, COUNTED_SHARD_BYTES_MIN, REPLICAS_PER_SHARD},
     planted_bugs,
+    scale::Weighing,
 };
 
 /// If several nodes are silent, and more than one in this many, none of them is replaced.
@@ -57,7 +58,9 @@ pub(crate) struct PlacementNode {
     /// The node's replicas are replaced without a command. See [`PlacementView::mark_lost_nodes`].
     pub(crate) is_lost: bool,
     pub(crate) limits: ResourceBytes,
-    pub(crate) value_limit: Option<NodeMemoryLimit>,
+    pub(crate) memory_limit: Option<NodeMemoryLimit>,
+    /// The memory of its machine or container. 0 if it is unknown.
+    pub(crate) machine_bytes: u64,
 }
 
 impl PlacementNode {
@@ -84,9 +87,12 @@ pub(crate) struct PlacementShard {
 }
 
 impl PlacementShard {
-    /// The memory of the shard's values, as plans count it.
-    pub(crate) fn counted_bytes(&self) -> u64 {
-        self.size.values.max(COUNTED_SHARD_BYTES_MIN)
+    /// The size as plans count it. What a small shard is assumed to gain may be values.
+    pub(crate) fn counted_size(&self) -> ResourceBytes {
+        let ResourceBytes { values, memory, disk } = self.size;
+        let memory = memory.max(values);
+        let padding = COUNTED_SHARD_BYTES_MIN.saturating_sub(memory);
+        ResourceBytes { values: values + padding, memory: memory + padding, disk }
     }
 }
 
@@ -94,8 +100,7 @@ impl PlacementShard {
 #[derive(Clone, Debug, Default)]
 pub struct PlacementView {
     pub version: u64,
-    /// Plans only count replicas. Such a plan shows which nodes have too few.
-    pub(crate) ignores_sizes: bool,
+    pub(crate) weighing: Weighing,
     pub(crate) intent: PlacementIntent,
     pub(crate) nodes: BTreeMap<NodeId, PlacementNode>,
     pub(crate) shards: BTreeMap<u32, PlacementShard>,
@@ -103,16 +108,15 @@ pub struct PlacementView {
     pub(crate) suspected_partition: Vec<NodeId>,
 }
 
-/// Builds the view of a cluster that does not run.
+/// Builds a view without a controller.
 impl PlacementView {
-    pub fn add_node(&mut self, id: NodeId, zone: String, value_limit: NodeMemoryLimit) {
-        let limits = ResourceBytes { values: value_limit.bytes_max, ..ResourceBytes::default() };
-        let value_limit = Some(value_limit);
-        self.nodes.insert(id, PlacementNode { zone, limits, value_limit, ..Default::default() });
+    pub fn add_node(&mut self, id: NodeId, zone: String, limit: NodeMemoryLimit) {
+        let limits = ResourceBytes::limits_of(limit);
+        let memory_limit = Some(limit);
+        self.nodes.insert(id, PlacementNode { zone, limits, memory_limit, ..Default::default() });
     }
 
-    pub fn add_shard(&mut self, shard: u32, replicas: Vec<NodeId>, value_bytes: u64) {
-        let size = ResourceBytes { values: value_bytes, ..ResourceBytes::default() };
+    pub fn add_shard(&mut self, shard: u32, replicas: Vec<NodeId>, size: ResourceBytes) {
         self.shards.insert(shard, PlacementShard { replicas, size, ..Default::default() });
     }
 }
@@ -238,10 +242,11 @@ pub fn find_majority_zone<'a>(zones: &[&'a str]) -> Option<&'a str> {
 /// The size of replicas, or the limits of a node for all its replicas. A limit of 0 is unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ResourceBytes {
-    /// The memory of values. Beyond its limit, writes are refused.
+    /// The memory of values, which a setting may limit.
     pub values: u64,
-    /// All memory, also that of sessions and mailboxes.
+    /// The memory of all that is stored: values, users, messages and marks.
     pub memory: u64,
+    /// Includes the bodies of messages and of large values.
     pub disk: u64,
 }
 
@@ -257,12 +262,47 @@ impl Resource {
 }
 
 impl ResourceBytes {
+    /// The most memory that the replicas of a node may take, however many they are.
+    #[must_use]
+    pub fn limits_of(limit: NodeMemoryLimit) -> Self {
+        Self { values: limit.bytes_max, memory: limit.state_bytes_for(1, 1), disk: 0 }
+    }
+
     pub(crate) fn get(self, resource: Resource) -> u64 {
         match resource {
             Resource::Values => self.values,
             Resource::Memory => self.memory,
             Resource::Disk => self.disk,
         }
+    }
+
+    pub(crate) fn get_mut(&mut self, resource: Resource) -> &mut u64 {
+        match resource {
+            Resource::Values => &mut self.values,
+            Resource::Memory => &mut self.memory,
+            Resource::Disk => &mut self.disk,
+        }
+    }
+
+    pub(crate) fn plus(self, other: Self) -> Self {
+        self.combine(other, u64::saturating_add)
+    }
+
+    pub(crate) fn minus(self, other: Self) -> Self {
+        self.combine(other, u64::saturating_sub)
+    }
+
+    /// The highest share that these bytes take of one of the known limits.
+    pub(crate) fn highest_share_of(self, limits: Self) -> f64 {
+        let values = divide_by_limit(self.values, limits.values);
+        let memory = divide_by_limit(self.memory, limits.memory);
+        values.max(memory).max(divide_by_limit(self.disk, limits.disk))
+    }
+
+    /// The average of `count` sizes with this sum.
+    pub(crate) fn divide(self, count: usize) -> Self {
+        let count = count.max(1) as u64;
+        Self { values: self.values / count, memory: self.memory / count, disk: self.disk / count }
     }
 
     pub(crate) fn multiply(self, factor: u64) -> Self {
@@ -276,6 +316,11 @@ impl ResourceBytes {
             disk: operation(self.disk, other.disk),
         }
     }
+}
+
+/// Nothing fills a limit that is unknown.
+pub(crate) fn divide_by_limit(bytes: u64, limit_bytes: u64) -> f64 {
+    if limit_bytes == 0 { 0.0 } else { bytes as f64 / limit_bytes as f64 }
 }
 
 /// A node has too little of a resource for a further copy of a shard.

@@ -143,9 +143,9 @@ impl ClusterRestore {
             meta.cells().is_none_or(|map| map.shards[*shard as usize].cell == map.own)
         });
         let groups = BTreeMap::from_iter(own_shards);
-        let measure = |group| contents.sizes.get(group).map_or(0, |size| size.value_bytes);
-        let value_bytes = groups.iter().map(|(shard, group)| (*shard, measure(group))).collect();
-        let placement = plan_first_placement(&zones, &value_bytes);
+        let measure = |group| contents.sizes.get(group).map_or(0, |size| size.memory_bytes);
+        let memory_bytes = groups.iter().map(|(shard, group)| (*shard, measure(group))).collect();
+        let placement = plan_first_placement(&zones, &memory_bytes);
         let by_group = placement.replicas.into_iter().map(|(shard, nodes)| (groups[&shard], nodes));
         Ok(ClusterLayout {
             nodes,

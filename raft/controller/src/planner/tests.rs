@@ -118,9 +118,10 @@ fn a_forced_drain_still_prefers_a_node_with_room() {
 #[test]
 fn a_full_node_can_be_replaced_by_an_equal_one_but_not_split() {
     let mut view = cluster(&[""; 4], 1, &[1, 2, 3]);
-    let limits = ResourceBytes { values: 100, memory: 150, disk: 0 };
+    let limits = ResourceBytes { values: 100, memory: 100, disk: 0 };
     for node in view.nodes.values_mut() {
         node.limits = limits;
+        node.machine_bytes = 150;
     }
     assert!(check_split(&view).is_ok());
     view.shard(0).size = ResourceBytes { values: 100, memory: 100, disk: 100 };

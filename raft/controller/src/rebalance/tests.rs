@@ -8,10 +8,19 @@ use crate::{
     checks::plan_drain,
     decision::decide,
     layout::apply_move,
+    limits::FAR_FULLNESS,
     test_views::{LOST_SECONDS, moved},
+    view::ResourceBytes,
 };
 
+mod backlogs;
+
 const MIB: u64 = 1 << 20;
+
+/// A shard that has only values.
+fn values(bytes: u64) -> ResourceBytes {
+    ResourceBytes { values: bytes, memory: bytes, disk: 0 }
+}
 
 /// Nodes with ids from 1, each with its limit in MiB and a letter of `zones`, if it has one left. Nodes
 /// 1 to 3 have all shards.
@@ -22,16 +31,16 @@ fn sized_cluster(node_mib: &[u64], zones: &str, shard_mib: &[u64]) -> PlacementV
         view.add_node(node, zones.next().unwrap_or_default(), NodeMemoryLimit::fixed(mib * MIB));
     }
     for (shard, mib) in (0..).zip(shard_mib) {
-        view.add_shard(shard, vec![1, 2, 3], mib * MIB);
+        view.add_shard(shard, vec![1, 2, 3], values(mib * MIB));
     }
     view
 }
 
 fn configure_limit(view: &mut PlacementView, mib: u64) {
     for node in view.nodes.values_mut() {
-        node.limits.values = mib * MIB;
-        node.value_limit =
-            node.value_limit.map(|it| NodeMemoryLimit { bytes_max: mib * MIB, ..it });
+        let limit = NodeMemoryLimit { bytes_max: mib * MIB, ..node.memory_limit.unwrap() };
+        node.limits = ResourceBytes { disk: node.limits.disk, ..ResourceBytes::limits_of(limit) };
+        node.memory_limit = Some(limit);
     }
 }
 
@@ -72,8 +81,8 @@ fn a_small_node_takes_no_room_away() {
     let plan = rebalance(&mut sized_cluster(&[1280, 1280, 1280, 42], "", &[0; 8]));
     assert!(plan.rounds.is_empty() && plan.obstacles.is_empty() && plan.split.is_none());
     let expected = [
-        "the room for values stays at 1280 MiB",
-        "nodes 1, 2 and 3 limit the room: the smallest of them has memory for 1280 MiB of values",
+        "the room in memory stays at 1280 MiB",
+        "nodes 1, 2 and 3 limit the room: the smallest of them has memory for 1280 MiB of data",
         "a replica on node 4 would add no room, so none goes there",
     ];
     assert_eq!(plan.remarks, expected);
@@ -85,7 +94,7 @@ fn an_empty_cluster_is_spread_by_the_sizes_of_its_nodes() {
     let plan = rebalance(&mut view);
     assert_eq!(count_replicas(&view), [16, 16, 16, 8, 4]);
     assert_eq!(plan.rounds.concat().len(), 12);
-    assert_eq!(plan.remarks[0], "the room for values rises from 400 to 500 MiB");
+    assert_eq!(plan.remarks[0], "the room in memory rises from 400 to 500 MiB");
 }
 
 #[test]
@@ -96,7 +105,7 @@ fn the_nodes_of_a_large_shard_are_relieved_but_only_on_request() {
     let plan = rebalance(&mut view);
     assert_eq!(list_used_mib(&view), [63, 49, 63, 49, 63, 49]);
     assert_eq!(plan.rounds.concat().len(), 9);
-    assert_eq!(plan.remarks[0], "the room for values rises from 113 to 151 MiB");
+    assert_eq!(plan.remarks[0], "the room in memory rises from 113 to 151 MiB");
     assert!(plan.remarks[1].starts_with("shard 0 limits the room: it has 63 MiB"));
 }
 
@@ -141,7 +150,7 @@ fn equal_nodes_with_similar_shards_get_the_plan_that_counts_replicas() {
         if let Some(mib) = setting_mib {
             configure_limit(&mut view, mib);
         }
-        let counting = PlacementView { ignores_sizes: true, ..view.clone() };
+        let counting = PlacementView { weighing: Weighing::ByCount, ..view.clone() };
         assert_eq!(plan_rebalance(view, false).rounds, plan_rebalance(counting, false).rounds);
     }
 }
@@ -151,19 +160,19 @@ fn zones_come_before_room() {
     let mut view = sized_cluster(&[1000, 1000, 1000, 100], "aabc", &[0; 4]);
     let plan = rebalance(&mut view);
     assert_eq!(count_replicas(&view), [2, 2, 4, 4]);
-    assert_eq!(plan.remarks[0], "warning: the room for values falls from 1000 to 100 MiB");
+    assert_eq!(plan.remarks[0], "warning: the room in memory falls from 1000 to 100 MiB");
 }
 
 #[test]
 fn the_zone_that_needs_a_node_is_named() {
     let plan = rebalance(&mut sized_cluster(&[100; 5], "abcab", &[0; 8]));
-    assert_eq!(plan.remarks[0], "the room for values stays at 100 MiB");
+    assert_eq!(plan.remarks[0], "the room in memory stays at 100 MiB");
     assert!(plan.remarks[1].starts_with("zone `c` limits the room"), "{:?}", plan.remarks);
     assert_eq!(plan.split, None);
     let plan = rebalance(&mut sized_cluster(&[100; 4], "abca", &[0; 8]));
     assert!(plan.remarks[1].starts_with("zones `b` and `c` limit the room"), "{:?}", plan.remarks);
     let plan = rebalance(&mut sized_cluster(&[100; 5], "abcde", &[0; 8]));
-    assert_eq!(plan.remarks[0], "the room for values rises from 100 to 160 MiB");
+    assert_eq!(plan.remarks[0], "the room in memory rises from 100 to 160 MiB");
 }
 
 #[test]
@@ -171,7 +180,7 @@ fn a_setting_that_limits_the_room_is_named() {
     let mut view = sized_cluster(&[1000; 6], "", &[0; 2]);
     configure_limit(&mut view, 500);
     let plan = rebalance(&mut view);
-    assert_eq!(plan.remarks[0], "the room for values stays at 500 MiB");
+    assert_eq!(plan.remarks[0], "the room in memory stays at 500 MiB");
     assert!(plan.remarks[1].contains("`limits.value_memory_bytes_max` limits the room"));
 }
 
@@ -203,7 +212,7 @@ fn a_small_disk_only_forbids_a_relief() {
     for node in view.nodes.values_mut() {
         node.limits.disk = 1000 * MIB;
     }
-    view.node(2).limits.disk = 30 * MIB;
+    view.node(2).limits.disk = 40 * MIB;
     let plan = rebalance(&mut view);
     assert_eq!(list_used_mib(&view), [84, 28, 63, 49, 63, 49]);
     assert_eq!(plan.obstacles, [""; 0]);
@@ -218,7 +227,7 @@ fn drains_and_replacements_choose_the_node_that_ends_emptiest() {
     };
     assert_eq!(count_targets(plan_drain(view.clone(), &[1].into(), false).unwrap()), [2, 6]);
     view.silence(1, LOST_SECONDS);
-    view.node(1).value_limit = None;
+    view.node(1).memory_limit = None;
     assert_eq!(count_targets(decide(&view).new_moves), [2, 6]);
     assert_eq!(plan_rebalance(view, false).room, None, "node 1 has not told its limit");
 }
@@ -264,13 +273,24 @@ fn random_cluster(random: &mut Random) -> PlacementView {
         view.add_node(node, zone, NodeMemoryLimit::fixed(mib * MIB));
     }
     let skew = [1, 1, 4, 40][random.below(4) as usize];
-    for shard in 0..1 << random.below(6) {
+    let shard_count = 1 << random.below(6);
+    let unit = (MIB << random.below(9)).div_ceil(shard_count).max(MIB);
+    let has_messages = random.one_in(2);
+    for shard in 0..shard_count as u32 {
         let mut replicas = BTreeSet::new();
         while replicas.len() < REPLICAS_PER_SHARD {
             replicas.insert(1 + random.below(node_count));
         }
         let factor = if random.one_in(4) { 1 + random.below(skew) } else { 1 };
-        view.add_shard(shard, Vec::from_iter(replicas), factor * (4 * MIB + random.below(MIB)));
+        let mut size = values(factor * (4 * unit + random.below(unit)));
+        if has_messages {
+            size.values = random.below(size.memory);
+            size.disk = size.memory * random.below(20);
+        }
+        view.add_shard(shard, Vec::from_iter(replicas), size);
+    }
+    for node in view.nodes.values_mut() {
+        node.limits.disk = (40_000 >> random.below(size_count)) * MIB;
     }
     if random.one_in(5) {
         configure_limit(&mut view, 500 << random.below(4));
@@ -284,29 +304,31 @@ fn count_zones(view: &PlacementView, shard: u32) -> usize {
     if named.contains("") { nodes.len() } else { named.len() }
 }
 
-/// The share of its limit that the fullest node uses. Beyond their machines, equal nodes with similar
+/// The highest share of a limit that a node uses. Beyond their machines, equal nodes with similar
 /// shards are as full as chance makes them, so their machines count.
 fn measure_fullest(view: &PlacementView) -> f64 {
-    let counts_replicas = LoadScale::new(view).counts_replicas;
+    let counts_replicas = LoadScale::new(view).counts_replicas();
     let mut fullest = 0.0_f64;
     for (id, node) in &view.nodes {
-        let sizes = Vec::from_iter(view.shards_on(*id).map(|(_, shard)| shard.size.values));
+        let sizes = Vec::from_iter(view.shards_on(*id).map(|(_, shard)| shard.size));
         let replicas = if counts_replicas { 0 } else { sizes.len() };
-        let limit = node.value_limit.unwrap().bytes_for(replicas, view.shards.len());
-        fullest = fullest.max(sizes.iter().sum::<u64>() as f64 / limit as f64);
+        let memory = node.memory_limit.unwrap().state_bytes_for(replicas, view.shards.len());
+        let used = sizes.into_iter().fold(ResourceBytes::default(), ResourceBytes::plus);
+        let limits = ResourceBytes { values: 0, memory, disk: node.limits.disk };
+        fullest = fullest.max(used.highest_share_of(limits));
     }
     fullest
 }
 
 #[test]
-fn no_plan_breaks_a_zone_rule_or_makes_the_fullest_node_fuller_and_the_next_one_is_empty() {
+fn no_plan_breaks_a_zone_rule_or_takes_a_node_nearer_to_a_limit_and_the_next_one_is_empty() {
     let mut relieved_count = 0;
     for seed in 0..600 {
         let mut view = random_cluster(&mut Random::new(seed));
         view.intent.is_rebalancing = true;
         let (rounds, _) = plan_rounds(&view);
         let fullest_before = measure_fullest(&view);
-        let mut fullest_max = fullest_before;
+        let mut fullest_max = fullest_before.max(FAR_FULLNESS);
         for moved in rounds.concat() {
             let zones_before = count_zones(&view, moved.shard);
             make_move(&mut view, moved);
@@ -333,12 +355,14 @@ fn no_plan_breaks_a_zone_rule_or_makes_the_fullest_node_fuller_and_the_next_one_
 
 /// Takes the controller's decisions until the rebalance ends. During each round, each shard grows by up
 /// to a tenth. Returns the number of moves, and the room at the end in MiB.
-fn rebalance_while_shards_grow(seed: u64, ignores_sizes: bool) -> (usize, u64) {
+fn rebalance_while_shards_grow(seed: u64, weighing: Weighing) -> (usize, u64) {
     let mut random = Random::new(seed);
     let shard_mib = (0..64).map(|_| if random.one_in(8) { 2 + random.below(60) } else { 4 });
-    let node_mib = [4_000, 4_000, 4_000, 8_000, 8_000, 2_000, 1_000, 500];
+    let node_mib = [400, 400, 400, 800, 800, 200, 100, 50];
     let mut view = sized_cluster(&node_mib, "", &Vec::from_iter(shard_mib));
-    view.ignores_sizes = ignores_sizes;
+    view.weighing = weighing;
+    // The plan by count would stop at full nodes.
+    view.intent.is_rebalance_forced = true;
     view.intent.is_rebalancing = true;
     let mut move_count = 0;
     for _ in 0..12 {
@@ -360,8 +384,9 @@ fn rebalance_while_shards_grow(seed: u64, ignores_sizes: bool) -> (usize, u64) {
 #[test]
 fn a_rebalance_of_many_shards_ends_while_they_grow() {
     for seed in 0..20 {
-        let (moves, room_mib) = rebalance_while_shards_grow(seed, false);
-        let (counted_moves, counted_room_mib) = rebalance_while_shards_grow(seed, true);
+        let (moves, room_mib) = rebalance_while_shards_grow(seed, Weighing::AsReported);
+        let (counted_moves, counted_room_mib) =
+            rebalance_while_shards_grow(seed, Weighing::ByCount);
         println!(
             "seed {seed}: {moves} moves give {room_mib} MiB; by count, {counted_moves} moves give \
              {counted_room_mib} MiB"

@@ -17,14 +17,17 @@ use switchboard_engine::{
 use switchboard_node::{
     ClusterHistory, EventKind, Forwarder, Leaders, PeerNodes, Replicas, StoreNode,
 };
-use switchboard_raft::{NodeId, NodeMemoryLimit};
+use switchboard_raft::NodeId;
 use tonic::Status;
 
 use crate::{
     cluster::call_marks::{compute_mark_id, leave_mark},
     errors,
     inspection::status::NodeStatuses,
-    view::summary::find_sickness,
+    view::{
+        memory::{read_memory_limit, read_size},
+        summary::find_sickness,
+    },
 };
 
 pub(crate) struct ServerHost {
@@ -93,11 +96,6 @@ impl ControllerHost for ServerHost {
 }
 
 fn node_report(status: &v1::StatusResponse) -> NodeReport {
-    let measure = |replica: &v1::ShardStatus| ResourceBytes {
-        values: replica.value_memory_bytes,
-        memory: replica.memory_bytes.max(replica.value_memory_bytes),
-        disk: replica.data_bytes,
-    };
     let data_bytes: u64 = status.shards.iter().map(|replica| replica.data_bytes).sum();
     let usable_bytes =
         status.disk_free_bytes.map(|it| it.saturating_sub(status.disk_reserve_bytes));
@@ -107,17 +105,20 @@ fn node_report(status: &v1::StatusResponse) -> NodeReport {
     } else {
         status.disk_almost_full.then_some(NodeFault::DiskFull).or(sickness)
     };
-    let machine_bytes = Some(status.memory_total_bytes).filter(|bytes| *bytes > 0);
-    let value_bytes_max = Some(status.node_value_bytes_max).filter(|bytes| *bytes > 0);
+    let memory_limit = read_memory_limit(status);
+    let mut limits = memory_limit.map(ResourceBytes::limits_of).unwrap_or_default();
+    if status.memory_total_bytes > 0 {
+        // A setting can exceed the machine.
+        limits.memory = limits.memory.min(status.memory_total_bytes);
+    }
+    limits.disk = usable_bytes.map_or(0, |usable| usable.saturating_add(data_bytes));
+    let replicas = status.shards.iter().map(|replica| (replica.shard, read_size(replica)));
     NodeReport {
         fault,
-        value_limit: value_bytes_max.map(|bytes| NodeMemoryLimit::new(machine_bytes, bytes)),
-        limits: ResourceBytes {
-            values: status.node_value_bytes_max,
-            memory: status.memory_total_bytes,
-            disk: usable_bytes.map_or(0, |usable| usable.saturating_add(data_bytes)),
-        },
-        replicas: status.shards.iter().map(|replica| (replica.shard, measure(replica))).collect(),
+        limits,
+        memory_limit,
+        machine_bytes: status.memory_total_bytes,
+        replicas: replicas.collect(),
     }
 }
 

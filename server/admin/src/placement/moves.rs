@@ -224,7 +224,7 @@ impl Placement {
             None => format!("there are too few shards to give every node a replica: {steps}"),
             Some(bytes) => format!(
                 "on these nodes, only a split would give more room, up to {} MiB: {steps}. A split \
-                 does not divide the values of one user or hash tag",
+                 does not divide the data of one user or hash tag",
                 bytes >> 20
             ),
         };

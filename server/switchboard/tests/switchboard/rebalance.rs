@@ -115,7 +115,7 @@ fn adding_a_node_names_the_next_step_for_growth_and_for_a_replacement() {
     let second = server_binary("store").start_store(2, &dir.path().join("2"), &[]).unwrap();
     let added = cluster.operator.must(&format!("node add 2 {}", second.arg("--listen")));
     assert!(added.contains("shard rebalance") && added.contains("node drain"), "{added}");
-    assert!(added.contains("the room for values stays at"), "{added}");
+    assert!(added.contains("the room in memory stays at"), "{added}");
 }
 
 #[test]

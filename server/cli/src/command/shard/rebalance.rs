@@ -35,7 +35,7 @@ const LEADER_BALANCE_TIMEOUT: Duration = Duration::from_secs(90);
   switchboard shard rebalance
   switchboard shard rebalance --yes --output json     one JSON object per progress event
 
-The command shows all moves with their sizes, the room for values before and after, and what
+The command shows all moves with their sizes, the room for data before and after, and what
 limits that room. Then it asks. The cluster serves requests meanwhile. After Ctrl-C, the cluster
 goes on; `shard abort` stops it. A rebalance never splits a shard.
 Exit code 1 if the cluster is not even at the end.")]

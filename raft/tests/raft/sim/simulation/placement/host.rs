@@ -65,8 +65,8 @@ impl ControllerHost for SimHost {
         let replicas_max = self.small_disks.lock().get(&id).copied();
         let sizes = self.value_sizes.lock().clone();
         Box::pin(self.call(id, move |node| async move {
-            let value_limit = sizes.limits.get(&id).copied().map(NodeMemoryLimit::fixed);
-            let mut report = NodeReport { value_limit, ..NodeReport::default() };
+            let memory_limit = sizes.limits.get(&id).copied().map(NodeMemoryLimit::fixed);
+            let mut report = NodeReport { memory_limit, ..NodeReport::default() };
             for (shard, replica) in (0..).zip(node.shard_table().iter()) {
                 let values = sizes.shard_bytes.get(&shard).copied().unwrap_or(REPLICA_SIZE.values);
                 let size = ResourceBytes { values, ..REPLICA_SIZE };
