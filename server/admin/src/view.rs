@@ -11,6 +11,7 @@
 
 mod alarms;
 mod cluster;
+pub(crate) mod memory;
 mod node;
 mod problem_kinds;
 mod problems;

@@ -7,6 +7,8 @@ const SECONDS_MIN = 30;
 const HEIGHT = 40;
 /** The share of the height that the peak reaches. */
 const PEAK_SHARE = 0.85;
+/** A kind of data with a smaller share of the memory is not named. */
+const NOTABLE_KIND_SHARE = 0.05;
 
 /** A latency of 0 means that there was no call. */
 const slowest = (values) => Math.max(...values) || null;
@@ -92,15 +94,25 @@ function chart({ title, series, note, combine, format, caption }, seconds, now) 
   );
 }
 
-/** The keys, and their memory against the limit. */
-function sizeFigure({ keys, memory_bytes, memory_bytes_max }) {
+/** The kinds of data that take a notable share of the memory, the largest first. */
+function describeKinds({ memory_bytes, memory_by_kind }) {
+  const notable = Object.entries(memory_by_kind)
+    .filter(([, bytes]) => bytes > memory_bytes * NOTABLE_KIND_SHARE)
+    .sort(([, a], [, b]) => b - a);
+  return notable.map(([kind, bytes]) => `${kind.replace("_", " ")} ${formatBytes(bytes)}`).join(" · ");
+}
+
+/** The keys, and the memory of all stored data against the room of the cluster. */
+function sizeFigure(store) {
+  const { keys, memory_bytes, memory_bytes_max, is_memory_full } = store;
   const memory = `${formatBytes(memory_bytes)} of ${formatBytes(memory_bytes_max)}`;
   return element(
-    "figure.panel.size",
+    is_memory_full ? "figure.panel.size.full" : "figure.panel.size",
     { "aria-label": "Keys and memory" },
     element("p", {}, element("b", {}, formatNumber(keys)), keys === 1 ? " key" : " keys"),
     element("progress", { value: memory_bytes, max: memory_bytes_max, "aria-label": "Memory" }),
-    element("p", {}, `${memory} of memory`),
+    element("p", {}, `${memory} of memory`, is_memory_full && ": new data is refused"),
+    store.has_messenger && element("p.faint", {}, describeKinds(store)),
   );
 }
 

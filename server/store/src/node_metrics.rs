@@ -50,6 +50,10 @@ const COUNTERS: &[(&str, &str)] = &[
         "Messages and receipts of senders who are blocked or not allowed, by reason.",
     ),
     ("switchboard_store_unannounced_total", "Messages of `Enqueue` about which no chat was told."),
+    (
+        "switchboard_store_memory_full_total",
+        "Messages, receipts, logins and other calls refused at the memory limit.",
+    ),
     ("switchboard_store_value_memory_full_total", "Writes of values refused at the memory limit."),
     (
         "switchboard_store_resp_refusals_total",
@@ -338,6 +342,18 @@ fn set_gauges(store: &StoreSummary, problems: &[ClusterProblem]) {
     );
     let is_refusing = problems.iter().any(|problem| problem.refuses_clients);
     gauge!("switchboard_cluster_refusing").set(u8::from(is_refusing));
+    describe_gauge!(
+        "switchboard_cluster_memory_bytes",
+        "Memory of the stored data, by kind. Each shard counts once."
+    );
+    for (kind, bytes) in &store.memory_by_kind {
+        gauge!("switchboard_cluster_memory_bytes", "kind" => *kind).set(*bytes as f64);
+    }
+    describe_gauge!(
+        "switchboard_cluster_room_bytes",
+        "Memory of the stored data at which the first node refuses more."
+    );
+    gauge!("switchboard_cluster_room_bytes").set(store.memory_bytes_max as f64);
     if let Some(at_ms) = store.last_backup_ms {
         describe_gauge!(
             "switchboard_cluster_last_backup_timestamp_seconds",

@@ -1,10 +1,13 @@
 //! The store in a few figures, computed from what its nodes report. `cluster status`, `top` and the
 //! console all begin with these.
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 use switchboard_api::alarm;
 use switchboard_api::v1::{self, catch_up_status::Phase, list_nodes_response::Node};
 
+use super::memory::{measure_room, read_memory, read_size};
 use crate::{inspection::status::replica_status, limits::LAG_ATTENTION_ENTRIES};
 
 /// The alarms of a node that answers but cannot be relied on, each with its description.
@@ -25,10 +28,14 @@ pub struct StoreSummary {
     pub nodes_may_fail: Option<usize>,
     /// Values in all namespaces, counted once.
     pub keys: u64,
-    /// The memory of these values.
+    /// The memory of all stored data, counted once.
     pub memory_bytes: u64,
-    /// The lowest limit that a node has for it.
+    /// Its parts. Nodes of release 0.8.0 tell only that of the values.
+    pub memory_by_kind: BTreeMap<&'static str, u64>,
+    /// The room: the memory of all data at which the first node refuses more, if it all grows alike.
     pub memory_bytes_max: u64,
+    /// True while a node refuses data for lack of memory.
+    pub is_memory_full: bool,
     /// The traffic at all nodes together.
     #[serde(flatten)]
     pub traffic: TrafficRates,
@@ -83,10 +90,12 @@ impl StoreSummary {
     /// Counts each shard once, as its most advanced replica reports it.
     pub fn new(nodes: &[Node], placement: &[v1::ShardInfo]) -> Self {
         let statuses = || nodes.iter().filter_map(|node| node.status.as_ref());
-        let limits = statuses().map(|status| status.value_memory_bytes_max).filter(|it| *it > 0);
         let mut summary = Self {
             nodes_may_fail: count_spare_nodes(nodes, placement),
-            memory_bytes_max: limits.min().unwrap_or(0),
+            memory_bytes_max: measure_room(nodes, placement),
+            is_memory_full: statuses()
+                .flat_map(|status| &status.refusing_alarm_names)
+                .any(|name| name == alarm::MEMORY),
             traffic: TrafficRates::of_nodes(nodes),
             has_messenger: statuses().any(|status| status.has_messenger),
             last_backup_ms: statuses()
@@ -99,7 +108,10 @@ impl StoreSummary {
             let reports = nodes.iter().filter_map(|node| replica_status(node, shard.shard));
             let Some(newest) = reports.max_by_key(|status| status.applied_index) else { continue };
             summary.keys += newest.values;
-            summary.memory_bytes += newest.value_memory_bytes;
+            summary.memory_bytes += read_size(newest).memory;
+            for (kind, bytes) in read_memory(newest).by_kind() {
+                *summary.memory_by_kind.entry(kind).or_default() += bytes;
+            }
             summary.has_messenger |= newest.sessions + newest.messages > 0;
         }
         summary
@@ -193,6 +205,38 @@ mod tests {
         nodes[4].status = None;
         assert_eq!(nodes_may_fail(&nodes, &[&[1, 2, 3]]), Some(0), "the meta group");
         assert_eq!(nodes_may_fail(&nodes, &[&[1, 2, 3], &[3, 4, 5]]), None);
+    }
+
+    #[test]
+    fn the_room_is_that_of_the_fullest_node_also_while_it_is_down() {
+        const MIB: u64 = 1 << 20;
+        let mut nodes = nodes(2);
+        let mut placement = Vec::new();
+        for (shard, (node, mib)) in (0..).zip(nodes.iter_mut().zip([30, 10])) {
+            let messages = v1::MemoryByKind { messages: mib * MIB, ..Default::default() };
+            let replica = v1::ShardStatus {
+                shard,
+                memory_bytes: mib * MIB,
+                memory_by_kind: Some(messages),
+                ..Default::default()
+            };
+            // Without a known machine, a node has the default limit of 4 GiB.
+            node.status = Some(v1::StatusResponse {
+                shards: vec![replica],
+                node_value_bytes_max: 4_096 * MIB,
+                memory_bytes_max: 8_192 * MIB,
+                ..Default::default()
+            });
+            let replica_node_ids = vec![u64::from(shard) + 1];
+            placement.push(v1::ShardInfo { shard, replica_node_ids, ..Default::default() });
+        }
+        let summary = StoreSummary::new(&nodes, &placement);
+        assert_eq!([summary.memory_bytes, summary.memory_by_kind["messages"]], [40 * MIB; 2]);
+        assert_eq!(summary.memory_bytes_max, 4_096 * MIB * 40 / 30);
+
+        nodes[0].status = None;
+        nodes[1].status.as_mut().unwrap().memory_bytes_max = 100 * MIB;
+        assert_eq!(StoreSummary::new(&nodes, &placement).memory_bytes_max, 100 * MIB);
     }
 
     #[test]

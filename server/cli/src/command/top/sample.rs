@@ -263,7 +263,7 @@ impl ShardSample {
             applied_index: shard.report.applied_index,
             lag: lags().max().unwrap_or(0),
             keys: shard.keys,
-            memory_bytes: shard.report.value_memory_bytes,
+            memory_bytes: shard.report.memory_bytes,
             sessions: shard.sessions,
             messages: shard.messages,
             message_bytes: shard.message_bytes,
