@@ -184,6 +184,22 @@ pub fn lacks_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
+/// Gets the error of a call that can be repeated, and says whether to repeat it. It may wait first.
+pub type RetryRule<'a> = &'a dyn Fn(&(dyn Error + 'static)) -> bool;
+
+/// Makes a call until it succeeds, or until `should_retry` gives up.
+pub fn retry<T, E: Error + 'static>(
+    should_retry: RetryRule<'_>,
+    mut call: impl FnMut() -> Result<T, E>,
+) -> Result<T, E> {
+    loop {
+        match call() {
+            Err(error) if should_retry(&error) => {}
+            result => return result,
+        }
+    }
+}
+
 /// Replaces a small file atomically: after a crash it has either the new or the old content.
 pub fn write_atomic(files: &dyn Files, dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let temporary = dir.join(format!("{name}.tmp"));
@@ -213,11 +229,21 @@ pub fn read_whole(files: &dyn Files, path: &Path, bytes_max: usize) -> io::Resul
 }
 
 /// Writes the next part of a large file, and syncs it after each piece of the thread's job.
-pub fn write_paced(file: &dyn FileHandle, mut bytes: &[u8], mut offset: u64) -> io::Result<()> {
+pub fn write_paced(file: &dyn FileHandle, bytes: &[u8], offset: u64) -> io::Result<()> {
+    write_paced_with_retries(file, bytes, offset, &|_| false)
+}
+
+/// Like [`write_paced`]. Only writes are repeated, because a failed sync may have lost earlier data.
+pub(crate) fn write_paced_with_retries(
+    file: &dyn FileHandle,
+    mut bytes: &[u8],
+    mut offset: u64,
+    should_retry: RetryRule<'_>,
+) -> io::Result<()> {
     while !bytes.is_empty() {
         let piece_end = (offset + 1).next_multiple_of(disk_piece_bytes());
         let (part, rest) = bytes.split_at(bytes.len().min((piece_end - offset) as usize));
-        file.write_at(part, offset)?;
+        retry(should_retry, || file.write_at(part, offset))?;
         offset += part.len() as u64;
         bytes = rest;
         if offset == piece_end {

@@ -380,6 +380,12 @@ impl Log {
         self.shared().index.read().group(group).map_or(0, GroupIndex::retained_bytes)
     }
 
+    /// Like [`Self::retained_bytes`], for the entries after `index`. It visits each of them.
+    #[must_use]
+    pub fn count_bytes_after(&self, group: GroupId, index: u64) -> u64 {
+        self.shared().index.read().group(group).map_or(0, |it| it.count_bytes_after(index))
+    }
+
     /// The memory of the cached payloads, and of the index of a group.
     pub(crate) fn memory_bytes(&self, group: GroupId) -> u64 {
         let index = self.shared().index.read();

@@ -13,6 +13,7 @@ use crate::limits::TICK_INTERVAL;
 use crate::local_node::GroupTable;
 use crate::tasks;
 
+mod absences;
 pub(crate) mod checkpointer;
 pub(crate) mod clock_exchange;
 pub(crate) mod disk_reports;

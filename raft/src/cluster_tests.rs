@@ -17,6 +17,7 @@ use crate::error::ProposeError;
 use crate::group::Group;
 use crate::node::Node;
 
+mod absences;
 mod catch_up;
 mod disk_replacement;
 mod late_messages;

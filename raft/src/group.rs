@@ -47,7 +47,8 @@ use crate::{
     executor::ExecutorHandle,
     openraft::{
         GroupRaft, apply_notifier::ApplyNotifier, catch_ups::CatchUps,
-        election_pause::ElectionPause, transport::Transport, types::TypeConfig,
+        election_pause::ElectionPause, snapshot::SnapshotRoom, transport::Transport,
+        types::TypeConfig,
     },
     propose::proposer::Proposer,
     read::{FollowerFreshness, ReadBarrier},
@@ -99,6 +100,7 @@ pub struct Group {
     disk_history: Arc<DiskHistory>,
     transport: Arc<dyn Transport>,
     catch_ups: CatchUps,
+    snapshot_room: Arc<SnapshotRoom>,
     /// Runs the tasks of the replica.
     runtime: Handle,
     /// Held during a change of members, so that there is only one change at a time.

@@ -110,7 +110,9 @@ pub use shard_of::shard_of;
 pub use crate::openraft::apply_notifier::AppliedEntry;
 pub use crate::openraft::catch_ups::{CatchUpPhase, CatchUpProgress};
 pub use crate::openraft::codec::{RaftCodecError, decode_vote, encode_vote};
-pub use crate::openraft::snapshot::{PartialSnapshot, SnapshotFile};
+pub use crate::openraft::snapshot::{
+    PartialSnapshot, SnapshotFile, SnapshotObstacle, SnapshotProblem, SnapshotReservation,
+};
 pub use crate::openraft::transport::{
     AppendResponse, HandOverProgress, NoPeers, PeerRequest, PeerResponse, Transport, TransportError,
 };

@@ -117,7 +117,11 @@ pub(crate) const SNAPSHOT_CANCEL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A leader keeps its log and its snapshot file for this long after the connection to the follower
 /// is lost. So the transfer can resume.
-pub(crate) const CATCH_UP_ABSENCE_MAX: Duration = Duration::from_secs(60);
+pub const CATCH_UP_ABSENCE_MAX: Duration = Duration::from_secs(60);
+/// The pause before a leader offers a snapshot again to a node that had no room for it.
+pub(crate) const SNAPSHOT_REFUSAL_PAUSE: Duration = Duration::from_secs(5);
+/// A snapshot that gets no further for this long is reported as stalled.
+pub(crate) const SNAPSHOT_STALLED_AFTER: Duration = Duration::from_secs(60);
 
 // Log and disk
 

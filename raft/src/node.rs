@@ -28,7 +28,7 @@ use crate::error::{BootstrapError, ClusterBootstrapError, NodeFailure, NodeOpenE
 use crate::group::Group;
 use crate::health::HealthFinding;
 use crate::local_node::NodeOptions;
-use crate::openraft::snapshot::PartialSnapshot;
+use crate::openraft::snapshot::{PartialSnapshot, SnapshotProblem};
 use crate::openraft::transport::HandOverProgress;
 use crate::replicas::leadership;
 
@@ -248,6 +248,17 @@ impl Node {
         urgency: Urgency,
     ) -> std::io::Result<PartialSnapshot> {
         self.parts.opener.snapshots().receive(group.shard(), urgency)
+    }
+
+    /// The snapshots for which this node has no room, and those that it sends in vain.
+    #[must_use]
+    pub fn list_snapshot_problems(&self) -> Vec<SnapshotProblem> {
+        let mut problems = self.parts.opener.snapshots().room().list_problems();
+        problems.retain(|problem| self.group(problem.group).is_some());
+        for group in self.groups() {
+            problems.extend(group.list_stalled_snapshots());
+        }
+        problems
     }
 
     /// Creates an empty snapshot file, even if the replica is empty.

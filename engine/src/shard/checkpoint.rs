@@ -22,7 +22,7 @@ use crate::{
         body_files::BodyFileSizes,
         checkpoint::{CheckpointMeta, write_dedup_index, write_user_count},
         id_files::IdFile,
-        state_sections::{ACCESS, MARKS, REVOCATIONS, write_header, write_meta},
+        state_sections::{ACCESS, MARKS, PRIMARY_LOGINS, REVOCATIONS, write_header, write_meta},
     },
 };
 
@@ -140,6 +140,7 @@ impl Shard {
             snapshot.revocations.encode(|part| sections.write(REVOCATIONS, part))?;
             snapshot.access.encode(|part| sections.write(ACCESS, part))?;
             snapshot.marks.encode(|part| sections.write(MARKS, part))?;
+            snapshot.primary_logins.encode(|part| sections.write(PRIMARY_LOGINS, part))?;
             write_meta(sections, &snapshot.meta)?;
             Ok::<_, CheckpointError>(WrittenCheckpoint { users, id_files })
         })?;
@@ -153,10 +154,17 @@ impl Shard {
     /// If the failed checkpoint already has its final name, the next start may load it. So in that
     /// case this function removes nothing until a later checkpoint succeeds.
     pub(super) fn remove_failed_checkpoint(&self) {
+        self.remove_failed_state_files();
+        if !self.checkpoint_files.has_unadopted() {
+            let _ = self.body_files.remove_unused(&self.body_file_usage.lock(), &self.budget);
+        }
+    }
+
+    /// Like [`Self::remove_failed_checkpoint`], but keeps the body files for a further attempt.
+    pub(super) fn remove_failed_state_files(&self) {
         if !self.checkpoint_files.has_unadopted() {
             self.checkpoint_files.remove_temporary();
             let _ = self.id_files.remove_unused(&self.budget);
-            let _ = self.body_files.remove_unused(&self.body_file_usage.lock(), &self.budget);
         }
     }
 

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | for space | at least half of the data is dead; the log counts only while the store is idle |
 //! | for writes | the disk is almost full, and a small part of the data is dead |
+//! | for a snapshot | the dead data and the log take the room that a refused snapshot lacks |
 //! | for erasure | [`COMPACTION_INTERVAL`] has passed |
 //! | for repair | a segment of the log is damaged |
 //!
@@ -44,6 +45,8 @@ const LOW_SPACE_LIVE_PER_DEAD: u64 = 32;
 pub struct CompactionSchedule {
     clock: Arc<dyn Clock>,
     dead_bytes_min: u64,
+    /// See [`Self::set_lacking_bytes`].
+    lacking_bytes: Option<u64>,
     /// The monotonic time of the next compaction for erasure.
     deadline: Duration,
     /// The monotonic time of the last round.
@@ -66,6 +69,7 @@ impl CompactionSchedule {
         Self {
             clock,
             dead_bytes_min: checkpoint_bytes / DEAD_BYTES_DIVISOR,
+            lacking_bytes: None,
             deadline: now.saturating_add(COMPACTION_AFTER_OPEN),
             round_at: now,
             applied: 0,
@@ -74,6 +78,11 @@ impl CompactionSchedule {
             pause_rounds: 0,
             retry_rounds: 0,
         }
+    }
+
+    /// Says how much more disk space a snapshot needs, if one was refused.
+    pub fn set_lacking_bytes(&mut self, bytes: Option<u64>) {
+        self.lacking_bytes = bytes;
     }
 
     /// Whether to compact now. If so, call [`Self::finish`] afterwards.
@@ -96,9 +105,10 @@ impl CompactionSchedule {
         let space = log.space();
         let live: u64 = shards.iter().map(|shard| shard.live_bytes()).sum();
         let dead: u64 = shards.iter().map(|shard| shard.dead_bytes()).sum();
+        let makes_room = self.lacking_bytes.is_some_and(|it| dead + log.surplus_bytes() >= it);
         let counts_log = is_idle || space.level != SpaceLevel::Ample;
         let dead = dead + if counts_log { log.surplus_bytes() } else { 0 };
-        let is_worthwhile = dead > live.max(self.dead_bytes_min);
+        let is_worthwhile = makes_room || dead > live.max(self.dead_bytes_min);
         self.worthwhile_rounds = if is_worthwhile { self.worthwhile_rounds + 1 } else { 0 };
         self.round_at >= self.deadline
             || match space.level {

@@ -18,6 +18,7 @@ use crate::{
     budget::Urgency,
     codec::ByteReader,
     command::ShardRange,
+    fs::{RetryRule, retry},
     log::{GroupId, LogId, Position},
     state::{GroupHeader, MessageLocation, MetaState, ReplicatedState, ShardStats, StateSnapshot},
     storage::{
@@ -179,7 +180,7 @@ impl Shard {
     pub fn begin_import(&self, input: &mut dyn Read) -> Result<PendingImport<'_>, ImportError> {
         let guard = self.lock_checkpoints();
         self.check_not_being_removed()?;
-        let state = self.read_state_and_bodies(self.group, input, || ());
+        let state = self.read_state_and_bodies(self.group, input, &|_| false, || ());
         let state = state.inspect_err(|_| self.remove_failed_checkpoint())?;
         Ok(PendingImport { shard: self, state: Arc::new(state), _excludes_checkpoints: guard })
     }
@@ -187,10 +188,17 @@ impl Shard {
     /// Like [`Self::import`], but frees the present state first, so that the shard is never in memory
     /// twice. Meanwhile the shard has applied nothing, and its [range](Self::range) is empty.
     ///
+    /// `should_retry` is asked after a failed write. So an input that can be read only once outlasts
+    /// a full disk.
+    ///
     /// # Errors
     /// See [`ImportError`]. After an error the shard may stay empty until another import succeeds, or
     /// until it is opened again from its files.
-    pub fn import_in_place(&self, input: &mut dyn Read) -> Result<(), ImportError> {
+    pub fn import_in_place(
+        &self,
+        input: &mut dyn Read,
+        should_retry: RetryRule<'_>,
+    ) -> Result<(), ImportError> {
         let _checkpoint_guard = self.lock_checkpoints();
         self.check_not_being_removed()?;
         // This lock keeps a state hash from seeing the empty state.
@@ -200,8 +208,12 @@ impl Shard {
             header.range = ShardRange::NONE;
             self.swap_state(Arc::new(ReplicatedState::new(header)));
         };
-        let state = self.read_state_and_bodies(self.group, input, free_state);
-        let imported = state.and_then(|state| self.replace_state(&Arc::new(state)));
+        let state = self.read_state_and_bodies(self.group, input, should_retry, free_state);
+        let imported = state.map(Arc::new).and_then(|state| {
+            retry(should_retry, || {
+                self.replace_state(&state).inspect_err(|_| self.remove_failed_state_files())
+            })
+        });
         imported.inspect_err(|_| self.remove_failed_checkpoint())
     }
 
@@ -306,11 +318,12 @@ impl Shard {
         prepare: impl FnOnce(&ReplicatedState) -> Result<(), ImportError>,
     ) -> Result<(), ImportError> {
         let _job = self.begin_job(Urgency::Normal);
-        let imported = self.read_state_and_bodies(exporter, input, || ()).and_then(|state| {
-            prepare(&state)?;
-            let _guard = self.apply_lock.lock();
-            self.replace_state(&Arc::new(state))
-        });
+        let imported =
+            self.read_state_and_bodies(exporter, input, &|_| false, || ()).and_then(|state| {
+                prepare(&state)?;
+                let _guard = self.apply_lock.lock();
+                self.replace_state(&Arc::new(state))
+            });
         imported.inspect_err(|_| self.remove_failed_checkpoint())
     }
 
@@ -320,6 +333,7 @@ impl Shard {
         &self,
         exporter: GroupId,
         input: &mut dyn Read,
+        should_retry: RetryRule<'_>,
         on_accepted: impl FnOnce(),
     ) -> Result<ReplicatedState, ImportError> {
         // The writer needs the format of the export, which is known only after its header is read.
@@ -337,7 +351,9 @@ impl Shard {
         };
         let state =
             reader::read_state(exporter, input, check_header, |expires_at_ms, record, crc| {
-                let writer = writer.get_or_insert_with(|| self.body_files.new_writer(format.get()));
+                let writer = writer.get_or_insert_with(|| {
+                    self.body_files.new_writer(format.get()).with_retries(should_retry)
+                });
                 writer.append(expires_at_ms, record, crc)
             })?;
         if let Some(writer) = writer {

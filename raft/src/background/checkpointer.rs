@@ -16,31 +16,38 @@
 //! If the node's whole log reaches `log_bytes`, a group with entries in the oldest segment is
 //! checkpointed too. Without this rule, a quiet group would keep that segment and all later ones on
 //! disk for a long time. While disk space is short, both bounds are divided by eight, because
-//! purges of the log free space. A group that keeps its log for a follower or for a copy waits.
+//! purges of the log free space. A group waits while it keeps its log for an
+//! [absent replica](super::absences), for a snapshot or for a copy.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+};
 
 use switchboard_engine::{
     GroupId, LogId,
     internal::{
         CompactionSchedule, META_GROUP, MetaState,
         limits::UPKEEP_INTERVAL,
-        log::{Log, SpaceLevel},
+        log::{Log, LogStats, SpaceLevel},
     },
 };
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
+use super::absences::Absences;
 use crate::{
     group::{
         Group,
         checkpoint::{
             PurgeExtent, ReplicaRank, compact_and_purge, last_checkpoint, must_keep_log,
-            rank_replica, review_catch_ups, take_checkpoint_and_purge,
+            rank_replica, review_catch_ups, take_checkpoint_and_purge_upto,
         },
     },
+    health::HealthBoard,
     limits::CHECKPOINT_INTERVAL,
     local_node::GroupTable,
+    openraft::snapshot::SnapshotRoom,
     tasks,
 };
 
@@ -98,6 +105,8 @@ struct CheckpointCandidate {
     due_bytes: u64,
     /// Whether the group has an entry in the oldest segment.
     pins_oldest_segment: bool,
+    /// Another replica needs the entries after this index.
+    purge_index_max: u64,
 }
 
 /// The group to checkpoint, and why.
@@ -145,14 +154,26 @@ fn shorten_span(span: u64, replica: ReplicaRank) -> u64 {
 pub(crate) struct Checkpointer {
     policy: CheckpointPolicy,
     groups: Arc<GroupTable>,
+    health: Arc<HealthBoard>,
+    absences: Absences,
     /// For each group, the log bytes that were kept after its last checkpoint because other
     /// replicas may need them.
     unpurged_bytes: HashMap<GroupId, u64>,
 }
 
 impl Checkpointer {
-    pub(crate) fn new(policy: CheckpointPolicy, groups: Arc<GroupTable>) -> Self {
-        Self { policy, groups, unpurged_bytes: HashMap::new() }
+    pub(crate) fn new(
+        policy: CheckpointPolicy,
+        groups: Arc<GroupTable>,
+        health: Arc<HealthBoard>,
+    ) -> Self {
+        Self {
+            policy,
+            groups,
+            health,
+            absences: Absences::default(),
+            unpurged_bytes: HashMap::new(),
+        }
     }
 
     pub(crate) async fn run(mut self, mut compactor: Compactor, stop: CancellationToken) {
@@ -170,11 +191,13 @@ impl Checkpointer {
             if compactor.step().await {
                 interval.reset_after(CHECKPOINT_INTERVAL / 10);
             }
-            if let Some((group, choice, written_bytes)) = self.choose_group() {
+            if let Some((group, choice, chosen)) = self.choose_group() {
                 let purge_all = matches!(choice, CheckpointChoice::HasOldestSegment(_));
-                let unpurged_bytes = match take_checkpoint_and_purge(&group, purge_all).await {
+                let purge =
+                    take_checkpoint_and_purge_upto(&group, purge_all, chosen.purge_index_max);
+                let unpurged_bytes = match purge.await {
                     Some(PurgeExtent::ThisCheckpoint) => 0,
-                    Some(PurgeExtent::PreviousCheckpoint) => written_bytes,
+                    Some(PurgeExtent::PreviousCheckpoint) => chosen.written_bytes,
                     // A failed checkpoint is retried at the next interval.
                     None => continue,
                 };
@@ -185,10 +208,21 @@ impl Checkpointer {
         }
     }
 
-    fn choose_group(&mut self) -> Option<(Arc<Group>, CheckpointChoice, u64)> {
+    fn find_purge_bounds(
+        &mut self,
+        groups: &[Arc<Group>],
+        log: &LogStats,
+    ) -> BTreeMap<GroupId, u64> {
+        self.absences.sample(groups, &self.health.view());
+        let excess_bytes = log.bytes_total.saturating_sub(self.policy.log_bytes);
+        self.absences.find_purge_bounds(groups, excess_bytes, log.space)
+    }
+
+    fn choose_group(&mut self) -> Option<(Arc<Group>, CheckpointChoice, CheckpointCandidate)> {
         let groups = self.groups.all();
         let log = groups.first()?.log().clone();
         let stats = log.stats();
+        let purge_bounds = self.find_purge_bounds(&groups, &stats);
         let oldest = stats.oldest.map_or_else(Vec::new, |oldest| oldest.groups);
         let policy = self.policy.for_space(stats.space.level);
         let shards = groups.iter().filter(|group| group.id() != META_GROUP).count();
@@ -200,9 +234,13 @@ impl Checkpointer {
             *unpurged = retained.min(*unpurged);
             // Without newer entries, only a purge of what was kept for other replicas frees space.
             let checkpoint = last_checkpoint(group);
-            let can_free = group.shard().applied() > checkpoint
-                || log.group_state(group.id()).purged < checkpoint;
-            if can_free && !must_keep_log(group) {
+            let applied = group.shard().applied();
+            let can_free = applied > checkpoint || log.group_state(group.id()).purged < checkpoint;
+            // An import empties the shard, and would hold up this task until it ends.
+            let is_importing = applied.is_none();
+            let purge_index_max = purge_bounds.get(&group.id()).copied().unwrap_or(u64::MAX);
+            let is_kept = checkpoint.is_some_and(|at| at.index > purge_index_max);
+            if can_free && !is_importing && !is_kept && !must_keep_log(group) {
                 let last_checkpoint_bytes = match stats.space.level {
                     SpaceLevel::Ample => group.shard().checkpoint_file_bytes(),
                     SpaceLevel::Reserve | SpaceLevel::Full => 0,
@@ -213,13 +251,14 @@ impl Checkpointer {
                     written_bytes: retained - *unpurged,
                     due_bytes: shorten_span(span, rank_replica(group)),
                     pins_oldest_segment: oldest.contains(&group.id()),
+                    purge_index_max,
                 });
             }
         }
         let choice = choose_candidate(policy, stats.bytes_total, &candidates)?;
         let chosen = candidates.iter().find(|candidate| candidate.group == choice.group())?;
         let group = groups.into_iter().find(|group| group.id() == choice.group())?;
-        Some((group, choice, chosen.written_bytes))
+        Some((group, choice, *chosen))
     }
 }
 
@@ -230,6 +269,7 @@ impl Checkpointer {
 pub(crate) struct Compactor {
     log: Log,
     groups: Arc<GroupTable>,
+    snapshot_room: Arc<SnapshotRoom>,
     schedule: CompactionSchedule,
     next_round: Instant,
     running: Option<RunningCompaction>,
@@ -244,8 +284,13 @@ struct RunningCompaction {
 }
 
 impl Compactor {
-    pub(crate) fn new(log: Log, groups: Arc<GroupTable>, schedule: CompactionSchedule) -> Self {
-        Self { log, groups, schedule, next_round: Instant::now(), running: None }
+    pub(crate) fn new(
+        log: Log,
+        groups: Arc<GroupTable>,
+        snapshot_room: Arc<SnapshotRoom>,
+        schedule: CompactionSchedule,
+    ) -> Self {
+        Self { log, groups, snapshot_room, schedule, next_round: Instant::now(), running: None }
     }
 
     /// Takes the next step. Returns whether a compaction is running.
@@ -285,6 +330,7 @@ impl Compactor {
         // Checkpoints are written one at a time.
         let largest = shards.iter().map(|shard| shard.checkpoint_reserve_bytes()).max();
         self.log.reserve_for_checkpoint(largest.unwrap_or(0));
+        self.schedule.set_lacking_bytes(self.snapshot_room.find_lacking_bytes());
         if !self.schedule.is_due(&self.log, &shards) {
             return;
         }
@@ -318,7 +364,13 @@ mod tests {
         pins_oldest_segment: bool,
     ) -> CheckpointCandidate {
         let due_bytes = POLICY.group_bytes;
-        CheckpointCandidate { group, written_bytes, due_bytes, pins_oldest_segment }
+        CheckpointCandidate {
+            group,
+            written_bytes,
+            due_bytes,
+            pins_oldest_segment,
+            purge_index_max: u64::MAX,
+        }
     }
 
     #[test]

@@ -11,9 +11,10 @@ use super::{LocalCluster, assert_replicas_agree, wait_until};
 use crate::NodeId;
 use crate::group::Group;
 use crate::group::checkpoint::{compact_and_purge, must_keep_log, take_checkpoint_and_purge};
-use crate::limits::CATCH_UP_ABSENCE_MAX;
+use crate::limits::{CATCH_UP_ABSENCE_MAX, SNAPSHOT_STALLED_AFTER};
 use crate::openraft::catch_ups::CatchUpPhase;
 use crate::openraft::config::HEARTBEAT_INTERVAL;
+use crate::openraft::snapshot::{SnapshotObstacle, SnapshotProblem};
 
 const GROUP: u32 = 1;
 
@@ -110,6 +111,24 @@ async fn the_log_is_not_kept_for_a_node_that_goes_down_during_its_snapshot() {
     assert!(!write_and_purge(&cluster, &leader).await, "the transfer may still resume");
     sleep(CATCH_UP_ABSENCE_MAX + Duration::from_secs(1)).await;
     assert!(write_and_purge(&cluster, &leader).await);
+    cluster.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_that_gets_no_further_is_reported_until_it_is_installed() {
+    let (cluster, leader, absent) = cluster_with_absent_follower().await;
+    let list_problems = || cluster.node(leader.node_id()).list_snapshot_problems();
+    begin_transfer(&cluster).await;
+    assert_eq!(list_problems(), []);
+    sleep(SNAPSHOT_STALLED_AFTER + Duration::from_secs(1)).await;
+    let [SnapshotProblem { group: GROUP, snapshot_bytes: 1.., obstacle }] = list_problems()[..]
+    else {
+        panic!("{:?}", list_problems());
+    };
+    assert_eq!(obstacle, SnapshotObstacle::Stall { node: absent, sent_bytes: 0 });
+    cluster.network.hold_snapshots(false);
+    assert_replicas_agree(&cluster.nodes, GROUP).await;
+    wait_until("the problem ends", || list_problems().is_empty()).await;
     cluster.shutdown().await;
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use switchboard_engine::internal::fs::sim::SimFiles;
@@ -15,6 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::NodeId;
 use crate::group::Group;
+use crate::group::receive::ReceiveError;
 use crate::limits::SEGMENT_BYTES_MIN;
 use crate::local_node::NodeOptions;
 use crate::node::Node;
@@ -71,6 +73,8 @@ struct TestNetworkState {
     /// How many appends with entries were sent to nodes that are cut off.
     wasted_appends: usize,
     has_stepped_logs: bool,
+    /// See [`TestNetwork::with_frequent_checkpoints`].
+    checkpoint_bytes: Option<u64>,
 }
 
 /// Returns false if `node` knows that `other` has lost its original disk.
@@ -99,6 +103,12 @@ impl TestNetwork {
         network
     }
 
+    /// The nodes take a checkpoint after `bytes` of log, and exchange their health reports.
+    pub(super) fn with_frequent_checkpoints(self, bytes: u64) -> Self {
+        self.0.lock().checkpoint_bytes = Some(bytes);
+        self
+    }
+
     /// Starts a node on the simulated disk identified by `disk`.
     pub(super) async fn start_node(&self, id: NodeId, disk: u64) -> Node {
         let mut options = NodeOptions::new("/data", id, format!("node-{id}"));
@@ -106,6 +116,8 @@ impl TestNetwork {
         options.files = Arc::new(disk.clone());
         options.clock = self.0.lock().clock.clone();
         options.log.segment_bytes = SEGMENT_BYTES_MIN;
+        options.checkpoint_bytes =
+            self.0.lock().checkpoint_bytes.unwrap_or(options.checkpoint_bytes);
         options.transport = Arc::new(LocalTransport { network: self.clone(), from: id });
         let is_stepped = self.0.lock().has_stepped_logs;
         if is_stepped {
@@ -302,6 +314,17 @@ impl Transport for LocalTransport {
         !self.network.is_cut_off(self.from) && !self.network.is_cut_off(to)
     }
 
+    fn ask_health(&self, to: NodeId) -> BoxFuture<'static, Result<Option<Bytes>, TransportError>> {
+        let can_reach = self.can_reach(to);
+        let state = self.network.0.lock();
+        let answer = match state.nodes.get(&to) {
+            _ if state.checkpoint_bytes.is_none() => Ok(None),
+            Some(node) if can_reach => Ok(Some(node.health_report())),
+            _ => Err(TransportError::Unreachable(to)),
+        };
+        Box::pin(async { answer })
+    }
+
     fn send_snapshot(
         &self,
         to: NodeId,
@@ -326,7 +349,10 @@ impl Transport for LocalTransport {
             match network.find_receiver(from, to, group) {
                 Some(group) => {
                     let installed = group.receive_snapshot(vote, snapshot).await;
-                    installed.map_err(|_| TransportError::Broken(to))
+                    installed.map_err(|error| match error {
+                        ReceiveError::NoRoom { .. } => TransportError::NoRoom(to),
+                        _ => TransportError::Broken(to),
+                    })
                 }
                 None => Err(TransportError::Unreachable(to)),
             }

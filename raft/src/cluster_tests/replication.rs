@@ -125,7 +125,7 @@ async fn a_snapshot_is_refused_if_the_disk_has_no_room_for_it() {
     disk.set_capacity(Some(disk.used() + export.len() as u64 / 2));
     let vote = leader.meta().raft().metrics().borrow_watched().vote;
     let refused = full.meta().receive_snapshot(vote, partial.finish()).await;
-    assert!(matches!(refused, Err(ReceiveError::DiskFull)), "{refused:?}");
+    assert!(matches!(refused, Err(ReceiveError::NoRoom { .. })), "{refused:?}");
     disk.set_capacity(None);
     assert!(full.wait_for_failure().now_or_never().is_none());
     cluster.shutdown().await;

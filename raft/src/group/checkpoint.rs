@@ -15,7 +15,7 @@ use super::Group;
 use crate::limits::CHECKPOINT_NOTE_WAIT_MAX;
 use crate::openraft::catch_ups::{FollowerSample, LogSample};
 use crate::openraft::convert::to_engine;
-use crate::openraft::snapshot::delete_files;
+use crate::openraft::snapshot::{SnapshotProblem, delete_files};
 use crate::openraft::types::TypeConfig;
 use crate::{planted_bugs, tasks};
 
@@ -27,6 +27,11 @@ impl Group {
     /// Returns false if this failed. The error is logged, and the group continues.
     pub async fn checkpoint(self: &Arc<Self>) -> bool {
         take_checkpoint_and_purge(self, false).await.is_some()
+    }
+
+    /// The snapshots of this leader that get no further.
+    pub(crate) fn list_stalled_snapshots(&self) -> Vec<SnapshotProblem> {
+        self.catch_ups.list_stalls(self.id)
     }
 
     /// Makes new replicas start from a snapshot, if they would otherwise replay more than
@@ -71,6 +76,15 @@ pub(crate) fn take_checkpoint_and_purge(
     group: &Arc<Group>,
     purge_all: bool,
 ) -> BoxFuture<'_, Option<PurgeExtent>> {
+    take_checkpoint_and_purge_upto(group, purge_all, u64::MAX)
+}
+
+/// Like [`take_checkpoint_and_purge`], but keeps the entries after `index_max`.
+pub(crate) fn take_checkpoint_and_purge_upto(
+    group: &Arc<Group>,
+    purge_all: bool,
+    index_max: u64,
+) -> BoxFuture<'_, Option<PurgeExtent>> {
     Box::pin(async move {
         let previous = last_checkpoint(group);
         let shard = group.shard().clone();
@@ -95,7 +109,11 @@ pub(crate) fn take_checkpoint_and_purge(
         };
         tracing::info!(group = group.id(), %at, elapsed = ?started.elapsed(), "checkpoint");
         let purge_all = purge_all || rank_replica(group).count == 1;
-        purge_log(group, at, if purge_all { Some(at) } else { previous }).await?;
+        let mut upto = if purge_all { Some(at) } else { previous };
+        if upto.is_some_and(|upto| upto.index > index_max) {
+            upto = group.log().log_id_at(group.id(), index_max);
+        }
+        purge_log(group, at, upto).await?;
         Some(if purge_all { PurgeExtent::ThisCheckpoint } else { PurgeExtent::PreviousCheckpoint })
     })
 }
@@ -181,7 +199,13 @@ pub(crate) async fn review_catch_ups(group: &Group, log_bytes_max: u64) {
         let (_, matched) = status.replication.iter().find(|(member, _)| *member == node)?;
         Some(FollowerSample { matched: *matched, is_reachable: group.transport.can_reach(node) })
     };
+    let was_stalled = !group.list_stalled_snapshots().is_empty();
     delete_files(group.catch_ups.review(log, sample)).await;
+    if !was_stalled {
+        for SnapshotProblem { group, snapshot_bytes, obstacle } in group.list_stalled_snapshots() {
+            tracing::warn!(group, snapshot_bytes, ?obstacle, "snapshot has stalled");
+        }
+    }
 }
 
 /// Whether a checkpoint would be in vain, because not even the last one may be purged.

@@ -6,6 +6,7 @@ use futures::{FutureExt, future::BoxFuture};
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 use openraft::storage::Snapshot;
+use switchboard_engine::internal::log::SpaceLevel;
 use switchboard_engine::{LogId, internal::META_GROUP};
 use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
@@ -15,7 +16,7 @@ use super::new_replica::AppendProgress;
 use crate::openraft::codec::decode_vote;
 use crate::openraft::convert::to_engine;
 use crate::openraft::lease_instant::LeaseInstant;
-use crate::openraft::snapshot::{SnapshotData, SnapshotFile};
+use crate::openraft::snapshot::{SnapshotData, SnapshotFile, SnapshotReservation};
 use crate::openraft::transport::{AppendResponse, PeerRequest, PeerResponse};
 use crate::openraft::types::{RaftVote, TypeConfig, vote_parts};
 use crate::planted_bugs;
@@ -30,10 +31,18 @@ pub enum ReceiveError {
     /// this node's disk is no older copy. Or the replica is too sick for the request.
     #[error("group is stopped")]
     Stopped,
-    /// The disk has no room for entries or a snapshot. They are refused before openraft gets them,
-    /// because openraft would treat the failed write as a broken disk and stop the group.
+    /// The log has no room for entries. They are refused before openraft gets them, because openraft
+    /// would treat the failed write as a broken disk and stop the group.
     #[error("disk is full")]
     DiskFull,
+    /// The disk has no room for a snapshot beside the replica's present files.
+    #[error("disk lacks {lacking_bytes} bytes for a snapshot of {snapshot_bytes} bytes")]
+    NoRoom {
+        /// The size of the snapshot.
+        snapshot_bytes: u64,
+        /// How much more has to be free.
+        lacking_bytes: u64,
+    },
     /// The snapshot is damaged or cannot be read.
     #[error("snapshot cannot be read")]
     Snapshot(#[source] std::io::Error),
@@ -246,6 +255,18 @@ impl Group {
         })
     }
 
+    /// Reserves the disk space for a snapshot, of which `written_bytes` have arrived before. Keep the
+    /// reservation until the snapshot is installed.
+    pub fn reserve_snapshot_room(
+        &self,
+        snapshot_bytes: u64,
+        written_bytes: u64,
+    ) -> Result<SnapshotReservation, ReceiveError> {
+        let space = self.log.space();
+        let reserved = self.snapshot_room.reserve(self.id, snapshot_bytes, written_bytes, space);
+        reserved.map_err(|lacking_bytes| ReceiveError::NoRoom { snapshot_bytes, lacking_bytes })
+    }
+
     /// Installs a snapshot that a leader sent, unless this replica is ahead of it or the disk has
     /// no room.
     ///
@@ -267,9 +288,13 @@ impl Group {
             if self.is_leaving() || !self.admits(&vote) {
                 return Err(ReceiveError::Stopped);
             }
-            // Installing needs as much space again, because it copies the snapshot into body files
-            // and a checkpoint.
-            if !self.log().space().has_room_for(file.size()) {
+            // A transport may pass the sender's own file, which has taken no space here yet.
+            let _reservation = if file.is_received() {
+                None
+            } else {
+                Some(self.reserve_snapshot_room(file.size(), 0)?)
+            };
+            if self.log.space().level == SpaceLevel::Full {
                 return Err(ReceiveError::DiskFull);
             }
             let meta = file.read_meta().map_err(ReceiveError::Snapshot)?;

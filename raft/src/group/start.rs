@@ -105,6 +105,7 @@ async fn start_raft(parts: GroupParts) -> Result<Arc<Group>, GroupOpenError> {
     }
     let last_at_open = log.group_state(id).last;
     let notifier = Arc::new(ApplyNotifier::new(log_time.clone(), shard.applied(), last_at_open));
+    let snapshot_room = snapshots.room().clone();
     let machine = StateMachine::new(
         shard.clone(),
         health.clone(),
@@ -175,6 +176,7 @@ async fn start_raft(parts: GroupParts) -> Result<Arc<Group>, GroupOpenError> {
         disk_history: parts.disk_history,
         transport,
         catch_ups,
+        snapshot_room,
         runtime: Handle::current(),
         membership_lock: tokio::sync::Mutex::default(),
         entry_gate,

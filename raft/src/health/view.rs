@@ -99,6 +99,11 @@ impl HealthView {
         self.peers.get(&peer).is_some_and(|report| report.as_ref().is_none_or(is_well))
     }
 
+    /// The last index of the peer's replica, if the peer has just reported one.
+    pub(crate) fn find_last_index(&self, peer: NodeId, group: GroupId) -> Option<u64> {
+        self.find_replica(peer, group).map(|(_, replica)| replica.last_index)
+    }
+
     /// The peers whose replica of `group` waits for a snapshot, each with its last index.
     pub(crate) fn list_rebuilds(&self, group: GroupId) -> Vec<(NodeId, u64)> {
         let if_waiting = |peer: &NodeId| {

@@ -28,7 +28,7 @@ use crate::error::{NodeFailure, NodeOpenError};
 use crate::hand_over::{CopyInstaller, CopySource, HandOverMonitor, ShardCopier, StepProposer};
 use crate::health::{HealthBoard, HealthMonitor};
 use crate::local_node::{GroupOpener, GroupTable, ImportMark, LocalNode, NodeOptions};
-use crate::openraft::snapshot::SnapshotDir;
+use crate::openraft::snapshot::{SnapshotDir, SnapshotRoom};
 use crate::replicas::bootstrap::Bootstrap;
 use crate::replicas::disk_replacement::DiskReplacement;
 use crate::replicas::placement::PlacementFollower;
@@ -191,8 +191,10 @@ impl NodeParts {
     }
 
     fn start_maintenance_tasks(&self) {
-        let Self { local, groups, opener, failure, .. } = self;
-        self.start_task("checkpoints", (local.clone(), groups.clone()), take_checkpoints);
+        let Self { local, groups, opener, health, failure, .. } = self;
+        let snapshot_room = opener.snapshots().room().clone();
+        let state = (local.clone(), groups.clone(), health.clone(), snapshot_room);
+        self.start_task("checkpoints", state, take_checkpoints);
         let state = (local.clone(), groups.clone(), opener.clocks().clone(), opener.watch_roles());
         self.start_task("clock_exchange", state, |(local, groups, clocks, roles), stop| {
             let transport = local.options().transport.clone();
@@ -233,7 +235,12 @@ impl NodeParts {
 }
 
 async fn take_checkpoints(
-    (local, groups): (Arc<LocalNode>, Arc<GroupTable>),
+    (local, groups, health, snapshot_room): (
+        Arc<LocalNode>,
+        Arc<GroupTable>,
+        Arc<HealthBoard>,
+        Arc<SnapshotRoom>,
+    ),
     stop: CancellationToken,
 ) {
     let options = local.options();
@@ -242,8 +249,8 @@ async fn take_checkpoints(
         log_bytes: options.log_bytes_max,
     };
     let schedule = CompactionSchedule::new(options.clock.clone(), options.checkpoint_bytes);
-    let compactor = Compactor::new(local.log().clone(), groups.clone(), schedule);
-    Checkpointer::new(policy, groups).run(compactor, stop).await;
+    let compactor = Compactor::new(local.log().clone(), groups.clone(), snapshot_room, schedule);
+    Checkpointer::new(policy, groups, health).run(compactor, stop).await;
 }
 
 /// Starts the meta group, and then every other group that has data in the log.

@@ -10,6 +10,7 @@
 //!
 //! The leader stops keeping the log for a follower in these cases:
 //! - The follower is away for a minute, or has not caught up in six hours.
+//! - The follower has refused the snapshot for lack of room.
 //! - The log exceeds `log_bytes_max` by more than six times the snapshot's size.
 //! - That excess takes more than half of the disk space that is free before the reserve.
 
@@ -18,12 +19,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use switchboard_engine::LogId;
+use switchboard_engine::{GroupId, LogId};
 use tokio::time::Instant;
 
-use super::snapshot::{FileProgress, SnapshotFile};
+use super::snapshot::{FileProgress, SnapshotFile, SnapshotObstacle, SnapshotProblem};
 use crate::NodeId;
-use crate::limits::CATCH_UP_ABSENCE_MAX;
+use crate::limits::{CATCH_UP_ABSENCE_MAX, SNAPSHOT_STALLED_AFTER};
 
 /// The log may exceed its limit by this many times the size of the snapshot. That is enough for a
 /// follower that is only just faster than the writes.
@@ -92,6 +93,35 @@ struct FollowerCatchUp {
     goal: Option<LogId>,
     /// False while keeping the log costs too much.
     may_keep_log: bool,
+    /// True from a refusal for lack of room until the next attempt.
+    is_refused: bool,
+    stall: StallWatch,
+}
+
+/// Notices that the attempts at a snapshot get no further, whether they hang or fail.
+struct StallWatch {
+    /// The most that an attempt has sent.
+    sent_bytes: u64,
+    advanced_at: Instant,
+    /// An attempt has failed after its last byte. To send all bytes again is then no progress.
+    has_failed_at_end: bool,
+    is_stalled: bool,
+}
+
+impl StallWatch {
+    fn new() -> Self {
+        let advanced_at = Instant::now();
+        Self { sent_bytes: 0, advanced_at, has_failed_at_end: false, is_stalled: false }
+    }
+
+    /// An installation shows no progress, and may take minutes.
+    fn observe(&mut self, sent_bytes: u64, is_installing: bool) {
+        if !self.has_failed_at_end && (is_installing || sent_bytes > self.sent_bytes) {
+            self.advanced_at = Instant::now();
+        }
+        self.sent_bytes = self.sent_bytes.max(sent_bytes);
+        self.is_stalled = self.advanced_at.elapsed() >= SNAPSHOT_STALLED_AFTER;
+    }
 }
 
 impl FollowerCatchUp {
@@ -105,13 +135,26 @@ impl FollowerCatchUp {
             matched: None,
             goal: None,
             may_keep_log: true,
+            is_refused: false,
+            stall: StallWatch::new(),
         }
+    }
+
+    fn has_sent_all(&self) -> bool {
+        self.phase == CatchUpPhase::Transfer && self.progress.read_bytes() == self.progress.size()
     }
 
     /// Returns false if the catch-up has ended.
     fn review(&mut self, follower: FollowerSample, log: LogSample) -> bool {
         if follower.is_reachable {
             self.reachable_at = Instant::now();
+        }
+        // A node that is down or has no room is reported for that.
+        if follower.is_reachable && !self.is_refused && self.phase != CatchUpPhase::Log {
+            let is_installing = self.has_sent_all();
+            self.stall.observe(self.progress.read_bytes(), is_installing);
+        } else {
+            self.stall = StallWatch::new();
         }
         self.matched = follower.matched;
         let goal = std::mem::replace(&mut self.goal, log.last);
@@ -140,6 +183,7 @@ impl CatchUps {
         if catch_up.phase == CatchUpPhase::Log {
             catch_up.phase = CatchUpPhase::Export;
         }
+        catch_up.is_refused = false;
         catch_up.unsent.clone()
     }
 
@@ -164,7 +208,21 @@ impl CatchUps {
         let mut followers = self.0.lock();
         let catch_up = followers.get_mut(&node)?;
         catch_up.phase = CatchUpPhase::Log;
+        catch_up.stall = StallWatch::new();
         catch_up.unsent.take()
+    }
+
+    pub(super) fn note_failure(&self, node: NodeId) {
+        if let Some(catch_up) = self.0.lock().get_mut(&node) {
+            catch_up.stall.has_failed_at_end |= catch_up.has_sent_all();
+        }
+    }
+
+    /// Keeps nothing for a follower without room, which may wait for days. The bounds of time begin
+    /// anew. Returns the file of the transfer.
+    pub(super) fn note_refusal(&self, node: NodeId) -> Option<SnapshotFile> {
+        let refused = FollowerCatchUp { is_refused: true, ..FollowerCatchUp::new() };
+        self.0.lock().insert(node, refused)?.unsent
     }
 
     /// Keeps no more entries for a follower that needs a further snapshot. Returns whether one is being
@@ -213,7 +271,7 @@ impl CatchUps {
     /// them, and `Some(None)` if all of it is.
     pub(crate) fn purge_bound(&self) -> Option<Option<LogId>> {
         let followers = self.0.lock();
-        let kept = followers.values().filter(|it| it.may_keep_log);
+        let kept = followers.values().filter(|it| it.may_keep_log && !it.is_refused);
         kept.map(|it| if it.phase == CatchUpPhase::Log { it.matched } else { None }).min()
     }
 
@@ -223,11 +281,21 @@ impl CatchUps {
         let catch_up = followers.get(&node)?;
         let snapshot_bytes = catch_up.progress.size();
         let sent_bytes = catch_up.progress.read_bytes();
-        let phase = match catch_up.phase {
-            CatchUpPhase::Transfer if sent_bytes == snapshot_bytes => CatchUpPhase::Install,
-            phase => phase,
-        };
+        let phase = if catch_up.has_sent_all() { CatchUpPhase::Install } else { catch_up.phase };
         Some(CatchUpProgress { node, phase, snapshot_bytes, sent_bytes, entries_behind: 0 })
+    }
+
+    /// The snapshots that were stalled at the last review.
+    pub(crate) fn list_stalls(&self, group: GroupId) -> Vec<SnapshotProblem> {
+        let describe = |(node, catch_up): (&NodeId, &FollowerCatchUp)| SnapshotProblem {
+            group,
+            snapshot_bytes: catch_up.progress.size(),
+            obstacle: SnapshotObstacle::Stall {
+                node: *node,
+                sent_bytes: catch_up.stall.sent_bytes,
+            },
+        };
+        self.0.lock().iter().filter(|(_, it)| it.stall.is_stalled).map(describe).collect()
     }
 }
 
@@ -277,6 +345,22 @@ mod tests {
             review(&catch_ups, log(100), 5, false);
             assert_eq!(catch_ups.purge_bound().is_some(), is_kept);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_byte_that_no_attempt_has_sent_counts_as_progress() {
+        let mut watch = StallWatch::new();
+        let mut is_stalled_after = async |sent_bytes, is_installing, has_failed_at_end| {
+            watch.has_failed_at_end = has_failed_at_end;
+            advance(SNAPSHOT_STALLED_AFTER).await;
+            watch.observe(sent_bytes, is_installing);
+            watch.is_stalled
+        };
+        assert!(!is_stalled_after(50, false, false).await);
+        assert!(is_stalled_after(40, false, false).await, "a further attempt");
+        assert!(!is_stalled_after(100, true, false).await);
+        assert!(!is_stalled_after(100, true, false).await, "a long installation");
+        assert!(is_stalled_after(101, true, true).await, "each installation fails");
     }
 
     #[tokio::test(start_paused = true)]

@@ -33,7 +33,9 @@ use super::transport::{PeerRequest, PeerResponse, Transport, TransportError};
 use super::types::{RaftVote, TypeConfig, is_unreadable};
 use crate::NodeId;
 use crate::disk_history::DiskHistory;
-use crate::limits::{APPENDS_IN_FLIGHT_MAX, REPLICAS_PER_SHARD, VOTE_WRITE_MAX};
+use crate::limits::{
+    APPENDS_IN_FLIGHT_MAX, REPLICAS_PER_SHARD, SNAPSHOT_REFUSAL_PAUSE, VOTE_WRITE_MAX,
+};
 
 /// The pause before a leader looks again whether it is connected to a follower.
 const DISCONNECTED_RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -113,7 +115,9 @@ impl PeerNetwork {
         let id = self.factory.node_id;
         let target = self.target;
         match error {
-            TransportError::Unreachable(_) => RPCError::Unreachable(Unreachable::new(&error)),
+            TransportError::Unreachable(_) | TransportError::NoRoom(_) => {
+                RPCError::Unreachable(Unreachable::new(&error))
+            }
             TransportError::Timeout(_) => {
                 RPCError::Timeout(Timeout { action, id, target, timeout })
             }
@@ -195,17 +199,26 @@ impl PeerNetwork {
         let NetworkFactory { transport, group, catch_ups, .. } = &self.factory;
         delete_files(catch_ups.note_transfer(self.target, &file)).await;
         let mut response = transport.send_snapshot(self.target, *group, vote, file.clone());
-        let vote = loop {
+        let result = loop {
             let sent_bytes = file.progress().read_bytes();
             match timeout(stall_max, &mut response).await {
-                Ok(response) => break response?,
+                Ok(result) => break result,
                 Err(_) if file.progress().read_bytes() != sent_bytes => {}
-                Err(_) => return Err(TransportError::Timeout(self.target)),
+                Err(_) => break Err(TransportError::Timeout(self.target)),
             }
         };
         drop(response);
-        delete_files(catch_ups.note_installed(self.target).into_iter().chain([file])).await;
-        Ok(vote)
+        match result {
+            Ok(_) => {
+                delete_files(catch_ups.note_installed(self.target).into_iter().chain([file])).await;
+            }
+            Err(TransportError::NoRoom(_)) => {
+                delete_files(catch_ups.note_refusal(self.target).into_iter().chain([file])).await;
+                sleep(SNAPSHOT_REFUSAL_PAUSE).await;
+            }
+            Err(_) => catch_ups.note_failure(self.target),
+        }
+        result
     }
 
     async fn request_vote(

@@ -9,25 +9,29 @@
 //!                             └─▶ file ─▶ import      any other: its state is in memory once
 //! ```
 //!
+//! The import deletes what it has read of the file. So either way, the receiver needs [room](room) for
+//! the snapshot only once.
+//!
 //! The export goes into a file for another cell, and for a transport that takes no streams. A file is
 //! deleted with its last handle, or when the node is opened. After a failed transfer, both sides keep
 //! what they have, so that the next transfer can resume.
 
 mod file;
 mod pipe;
+mod room;
 mod streams;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufReader, BufWriter, Read, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use parking_lot::Mutex;
 use switchboard_engine::internal::budget::{BackgroundBudget, Urgency};
-use switchboard_engine::internal::fs::{Files, OpenMode};
+use switchboard_engine::internal::fs::{Files, RetryRule};
 use switchboard_engine::{
     ExportError, GroupId, LogId,
     internal::{ExportHeader, Shard},
@@ -36,8 +40,10 @@ use tokio_util::task::TaskTracker;
 
 pub(crate) use self::file::FileProgress;
 pub(crate) use self::file::FileStream;
-use self::file::TemporaryFile;
+use self::file::{PieceFolder, PieceWriter, TemporaryFile};
 use self::pipe::SnapshotPipe;
+pub(crate) use self::room::SnapshotRoom;
+pub use self::room::{SnapshotObstacle, SnapshotProblem, SnapshotReservation};
 use self::streams::{PipeOwner, StreamedImport};
 use super::convert::{decode_stored_membership, to_raft};
 use super::types::{SnapshotMeta, TypeConfig};
@@ -48,21 +54,13 @@ pub(crate) type RaftSnapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotD
 
 /// Name of the directory for snapshot files in a node's data directory.
 pub(crate) const SNAPSHOT_DIR: &str = "snapshots";
-const SUFFIX: &str = ".snapshot";
-
-/// Operators and other programs may keep files of their own in a folder with so common a name.
-fn is_snapshot_name(name: &str) -> bool {
-    name.strip_suffix(SUFFIX)
-        .is_some_and(|number| number.len() >= 8 && number.parse::<u64>().is_ok())
-}
 
 /// Creates the snapshots of a node, and owns the directory for their files.
 #[derive(Clone)]
 pub(crate) struct SnapshotDir {
-    files: Arc<dyn Files>,
-    dir: PathBuf,
+    folder: Arc<PieceFolder>,
+    room: Arc<SnapshotRoom>,
     next_number: Arc<AtomicU64>,
-    budget: Arc<BackgroundBudget>,
     threads: TaskTracker,
     /// The newest streamed import of each group. The lock is held to replace one.
     imports: Arc<Mutex<BTreeMap<GroupId, Weak<SnapshotPipe>>>>,
@@ -89,20 +87,18 @@ impl SnapshotDir {
         data_dir: &Path,
         budget: Arc<BackgroundBudget>,
     ) -> io::Result<Self> {
-        let dir = data_dir.join(SNAPSHOT_DIR);
-        files.create_dir_all(&dir)?;
-        for name in files.list(&dir)?.into_iter().filter(|name| is_snapshot_name(name)) {
-            files.remove(&dir.join(name))?;
-        }
         Ok(Self {
-            files,
-            dir,
+            folder: Arc::new(PieceFolder::open(files, data_dir.join(SNAPSHOT_DIR), budget)?),
+            room: Arc::default(),
             next_number: Arc::default(),
-            budget,
             threads: TaskTracker::new(),
             imports: Arc::default(),
             installing: Arc::default(),
         })
+    }
+
+    pub(crate) fn room(&self) -> &Arc<SnapshotRoom> {
+        &self.room
     }
 
     /// Exports a shard to a new file, on a thread that may block. `on_created` gets the progress of
@@ -135,7 +131,7 @@ impl SnapshotDir {
     ) -> io::Result<SnapshotFile> {
         // Nodes may share their cores or their storage, so an idle receiver pauses if its sender does.
         let receiver_urgency =
-            if self.budget.should_yield(urgency) { Urgency::Low } else { urgency };
+            if self.folder.budget.should_yield(urgency) { Urgency::Low } else { urgency };
         let dir = self.clone();
         let start = move || {
             let pipe = streams::start_export(&dir.threads, shard, urgency)?;
@@ -152,21 +148,17 @@ impl SnapshotDir {
 
     /// Creates an empty file. Writing to it blocks.
     pub(crate) fn create_partial(&self) -> io::Result<PartialSnapshot> {
-        self.create_file(Urgency::Normal)
+        self.create_file(SnapshotSource::File, Urgency::Normal)
     }
 
-    fn create_file(&self, urgency: Urgency) -> io::Result<PartialSnapshot> {
-        let number = self.take_number();
-        let path = self.dir.join(format!("{number:08}{SUFFIX}"));
-        let writer = FileStream::new(self.files.open(&path, OpenMode::CreateNew)?);
-        let source = SnapshotSource::File(TemporaryFile {
-            files: self.files.clone(),
-            path,
-            budget: self.budget.clone(),
-            progress: writer.progress.clone(),
-        });
-        let file = SnapshotFile::new(number, source, urgency);
-        Ok(PartialSnapshot { file, sink: SnapshotSink::File(writer, self.budget.clone()) })
+    fn create_file(
+        &self,
+        to_source: fn(Arc<TemporaryFile>) -> SnapshotSource,
+        urgency: Urgency,
+    ) -> io::Result<PartialSnapshot> {
+        let (file, writer) = TemporaryFile::create(self.folder.clone())?;
+        let file = SnapshotFile::new(self.take_number(), to_source(file), urgency);
+        Ok(PartialSnapshot { file, sink: SnapshotSink::File(writer) })
     }
 
     pub(crate) fn begin_installation(&self, group: GroupId) -> SnapshotInstallation<'_> {
@@ -191,7 +183,7 @@ impl SnapshotDir {
             earlier.fail("a newer snapshot is arriving");
         }
         if shard.applied().is_some() {
-            return self.create_file(urgency);
+            return self.create_file(SnapshotSource::ReceivedFile, urgency);
         }
         let import = StreamedImport::start(&self.threads, Arc::clone(shard), urgency)?;
         let pipe = Arc::clone(&import.pipe.0);
@@ -212,17 +204,14 @@ impl SnapshotDir {
 }
 
 enum SnapshotSink {
-    File(FileStream, Arc<BackgroundBudget>),
+    File(PieceWriter),
     Pipe(Arc<SnapshotPipe>),
 }
 
 impl Write for SnapshotSink {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
-            Self::File(file, budget) => {
-                let _job = budget.begin_job(Urgency::Normal, 0);
-                file.write(bytes)
-            }
+            Self::File(file) => file.write(bytes),
             Self::Pipe(pipe) => (&**pipe).write(bytes),
         }
     }
@@ -298,7 +287,9 @@ struct SnapshotContent {
 }
 
 enum SnapshotSource {
-    File(TemporaryFile),
+    File(Arc<TemporaryFile>),
+    /// Its import consumes it.
+    ReceivedFile(Arc<TemporaryFile>),
     Export(PipeOwner),
     Import(StreamedImport),
 }
@@ -322,7 +313,9 @@ impl SnapshotFile {
     /// Reads the file from byte `offset`.
     pub fn reader_from(&self, offset: u64) -> io::Result<impl Read + use<>> {
         let stream: Box<dyn Read + Send + Sync> = match &self.0.source {
-            SnapshotSource::File(file) => Box::new(file.reader_from(offset)?),
+            SnapshotSource::File(file) | SnapshotSource::ReceivedFile(file) => {
+                Box::new(file.reader_from(offset))
+            }
             SnapshotSource::Export(pipe) => Box::new(pipe.0.reader_from(offset)),
             SnapshotSource::Import(_) => return Err(io::ErrorKind::Unsupported.into()),
         };
@@ -343,7 +336,7 @@ impl SnapshotFile {
 
     pub(crate) fn progress(&self) -> &Arc<FileProgress> {
         match &self.0.source {
-            SnapshotSource::File(file) => &file.progress,
+            SnapshotSource::File(file) | SnapshotSource::ReceivedFile(file) => &file.progress,
             SnapshotSource::Export(pipe) => &pipe.0.progress,
             SnapshotSource::Import(import) => &import.pipe.0.progress,
         }
@@ -361,13 +354,29 @@ impl SnapshotFile {
         !matches!(&self.0.source, SnapshotSource::Export(pipe) if pipe.0.check().is_err())
     }
 
+    /// True if the snapshot has taken its disk space on this node while it arrived.
+    pub(crate) fn is_received(&self) -> bool {
+        matches!(self.0.source, SnapshotSource::ReceivedFile(_) | SnapshotSource::Import(_))
+    }
+
     /// Replaces the state of `shard`. Blocks.
-    pub(crate) fn install(&self, shard: &Shard) -> io::Result<()> {
-        if let SnapshotSource::Import(import) = &self.0.source {
-            return import.adopt();
-        }
+    ///
+    /// A received file can be read only once. So its import asks `should_retry` after each failure, and
+    /// its error is final. With any other snapshot, the whole call can be repeated.
+    pub(crate) fn install(&self, shard: &Shard, should_retry: RetryRule<'_>) -> io::Result<()> {
         let _job = shard.begin_job(self.0.urgency);
-        shard.import_in_place(&mut self.reader()?).map_err(io::Error::other)
+        match &self.0.source {
+            SnapshotSource::Import(import) => import.adopt(),
+            SnapshotSource::ReceivedFile(file) => {
+                let pieces = file.drain(should_retry);
+                let mut input = BufReader::with_capacity(SNAPSHOT_BUFFER_BYTES, pieces);
+                let imported = shard.import_in_place(&mut input, should_retry);
+                imported.map_err(|error| io::Error::other(error.to_string()))
+            }
+            SnapshotSource::File(_) | SnapshotSource::Export(_) => {
+                shard.import_in_place(&mut self.reader()?, &|_| false).map_err(io::Error::other)
+            }
+        }
     }
 
     /// The last entry in the snapshot, if its header has been read.

@@ -8,6 +8,8 @@
 //! The checkpointer then reports the finished checkpoint to openraft, and tells it up to which
 //! entry to purge the log.
 
+use std::cell::Cell;
+use std::error::Error;
 use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -17,7 +19,7 @@ use futures::stream::Stream;
 use openraft::entry::RaftEntry as _;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{OptionalSend, Snapshot};
-use switchboard_engine::internal::fs::{lacks_descriptors, lacks_space};
+use switchboard_engine::internal::fs::{RetryRule, lacks_descriptors, lacks_space};
 use switchboard_engine::{
     CheckpointError, ImportError,
     internal::{EntryPayload, EntryReader, Shard},
@@ -28,7 +30,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use super::apply_notifier::ApplyNotifier;
 use super::catch_ups::CatchUps;
 use super::convert::{decode_stored_membership, payload_to_engine, to_engine, to_raft};
-use super::snapshot::{RaftSnapshot, SnapshotData, SnapshotDir};
+use super::snapshot::{RaftSnapshot, SnapshotData, SnapshotDir, SnapshotRoom};
 use super::types::{RaftLogId, Replies, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::limits::SNAPSHOT_CANCEL_INTERVAL;
 use crate::overlap::Overlap;
@@ -153,15 +155,15 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let _installation = self.snapshots.begin_installation(self.shard.group());
         let shard = self.shard.clone();
         let expected = meta.clone();
-        let install = move || {
+        let install = move |should_retry: RetryRule<'_>| {
             let found = file.read_meta()?;
             if found != expected {
                 let message = format!("snapshot file holds {found}, expected {expected}");
                 return Err(io::Error::new(io::ErrorKind::InvalidData, message));
             }
-            file.install(&shard)
+            file.install(&shard, should_retry)
         };
-        run_when_there_is_room(&self.shard, install).await?;
+        RoomWait::new(&self.shard, &self.snapshots, bytes).run(install).await?;
         tracing::info!(group = self.shard.group(), bytes, "snapshot installed");
         self.notifier.log_time.set_calendar(self.shard.calendar());
         self.notifier.notify_snapshot(self.shard.applied(), self.shard.log_time_ms());
@@ -182,39 +184,86 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// Runs blocking work, and repeats it while it lacks file descriptors or disk space. Any error stops
-/// the group.
+/// Repeats the work on a snapshot while it lacks file descriptors or disk space. Any error stops the
+/// group.
 ///
 /// A check of the free space beforehand is not enough: it shows no quota, and other files grow too.
-async fn run_when_there_is_room(
-    shard: &Shard,
-    work: impl FnOnce() -> io::Result<()> + Clone + Send + 'static,
-) -> io::Result<()> {
-    let mut space_pause = SPACE_RETRY_PAUSE_MIN;
-    loop {
-        match tasks::run_blocking(work.clone()).await.map_err(io::Error::other)? {
-            Err(error) if lacks_descriptors(&error) => sleep(DESCRIPTOR_RETRY_PAUSE).await,
-            Err(error) if is_disk_full(&error) => {
-                tracing::warn!(group = shard.group(), %error, "snapshot waits for room on the disk");
-                let retry_at = Instant::now() + space_pause;
-                while Instant::now() < retry_at && !shard.is_closing() {
-                    sleep(SNAPSHOT_CANCEL_INTERVAL).await;
-                }
-                if shard.is_closing() {
-                    return Err(error);
-                }
-                space_pause = (2 * space_pause).min(SPACE_RETRY_PAUSE_MAX);
+#[derive(Clone)]
+struct RoomWait {
+    shard: Arc<Shard>,
+    room: Arc<SnapshotRoom>,
+    snapshot_bytes: u64,
+    space_pause: Cell<Duration>,
+}
+
+impl RoomWait {
+    fn new(shard: &Arc<Shard>, snapshots: &SnapshotDir, snapshot_bytes: u64) -> Self {
+        let space_pause = Cell::new(SPACE_RETRY_PAUSE_MIN);
+        Self { shard: shard.clone(), room: snapshots.room().clone(), snapshot_bytes, space_pause }
+    }
+
+    /// `work` blocks. It gets a rule for the steps after which it could not begin again.
+    async fn run(
+        self,
+        work: impl FnOnce(RetryRule<'_>) -> io::Result<()> + Clone + Send + 'static,
+    ) -> io::Result<()> {
+        loop {
+            let work = work.clone();
+            let wait = self.clone();
+            let attempt = tasks::run_blocking(move || work(&|error| wait.block_after(error)));
+            let Err(error) = attempt.await.map_err(io::Error::other)? else {
+                self.room.end_problem(self.shard.group());
+                return Ok(());
+            };
+            let Some(pause) = self.choose_pause(&error) else { return Err(error) };
+            let retry_at = Instant::now() + pause;
+            while Instant::now() < retry_at && !self.shard.is_closing() {
+                sleep(SNAPSHOT_CANCEL_INTERVAL).await;
             }
-            result => return result,
+            if self.shard.is_closing() {
+                return Err(error);
+            }
         }
+    }
+
+    /// Pauses the calling thread, and returns whether to try again.
+    fn block_after(&self, error: &(dyn Error + 'static)) -> bool {
+        let Some(mut pause) = self.choose_pause(error) else { return false };
+        while !pause.is_zero() && !self.shard.is_closing() {
+            std::thread::sleep(SNAPSHOT_CANCEL_INTERVAL);
+            pause = pause.saturating_sub(SNAPSHOT_CANCEL_INTERVAL);
+        }
+        !self.shard.is_closing()
+    }
+
+    /// `None` if the error will not pass.
+    fn choose_pause(&self, error: &(dyn Error + 'static)) -> Option<Duration> {
+        if lacks_descriptors(error) {
+            return Some(DESCRIPTOR_RETRY_PAUSE);
+        }
+        if !is_disk_full(error) {
+            return None;
+        }
+        let group = self.shard.group();
+        let snapshot_bytes = self.snapshot_bytes;
+        tracing::warn!(group, snapshot_bytes, %error, "snapshot waits for room on the disk");
+        self.room.note_failed_write(group, snapshot_bytes);
+        let pause = self.space_pause.get();
+        self.space_pause.set((2 * pause).min(SPACE_RETRY_PAUSE_MAX));
+        Some(pause)
     }
 }
 
-fn is_disk_full(error: &io::Error) -> bool {
-    let Some(cause) = error.get_ref() else { return lacks_space(error) };
-    match cause.downcast_ref() {
-        Some(ImportError::Checkpoint(error)) => error.is_disk_full(),
-        _ => cause.downcast_ref().is_some_and(CheckpointError::is_disk_full),
+fn is_disk_full(error: &(dyn Error + 'static)) -> bool {
+    if let Some(error) = error.downcast_ref::<io::Error>() {
+        return lacks_space(error) || error.get_ref().is_some_and(|cause| is_disk_full(cause));
+    }
+    if let Some(ImportError::Checkpoint(error)) = error.downcast_ref::<ImportError>() {
+        return error.is_disk_full();
+    }
+    match error.downcast_ref::<CheckpointError>() {
+        Some(error) => error.is_disk_full(),
+        None => error.source().is_some_and(is_disk_full),
     }
 }
 
@@ -262,8 +311,10 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         // Before the first entry there is no state to checkpoint, and an empty snapshot is correct.
         if self.take_checkpoint && self.shard.applied().is_some() {
             let shard = self.shard.clone();
-            let take = move || shard.checkpoint().map(drop).map_err(io::Error::other);
-            run_when_there_is_room(&self.shard, take).await?;
+            let bytes = shard.live_bytes();
+            let take =
+                move |_: RetryRule<'_>| shard.checkpoint().map(drop).map_err(io::Error::other);
+            RoomWait::new(&self.shard, &self.snapshots, bytes).run(take).await?;
         }
         let current = self.current_checkpoint()?;
         Ok(current.unwrap_or_else(|| Snapshot {

@@ -175,6 +175,9 @@ pub enum TransportError {
     /// The connection broke, or the response was invalid. The peer may have processed the request.
     #[error("connection to node {0} broke, or its response was invalid")]
     Broken(NodeId),
+    /// The peer has refused a snapshot, because its disk has no room for it.
+    #[error("node {0} has no room for the snapshot")]
+    NoRoom(NodeId),
 }
 
 /// Carries requests of all groups from this node to its peers.

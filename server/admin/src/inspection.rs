@@ -7,4 +7,5 @@ pub(crate) mod mailbox_search;
 pub(crate) mod probe;
 pub(crate) mod rebalance_advice;
 pub(crate) mod shard_load;
+mod snapshot_alarm;
 pub(crate) mod status;

@@ -62,6 +62,15 @@ impl GroupIndex {
         self.bytes
     }
 
+    /// The part of [`Self::retained_bytes`] that belongs to the entries after `index`.
+    pub(crate) fn count_bytes_after(&self, index: u64) -> u64 {
+        let earlier = index.saturating_add(1).saturating_sub(self.first_index);
+        let entries = self.entries.iter().skip(usize::try_from(earlier).unwrap_or(usize::MAX));
+        let records: u64 = entries.map(|entry| record_bytes(entry.payload_bytes)).sum();
+        let gaps = self.gaps.iter().rev().take_while(|(entry, _)| *entry > index);
+        records + gaps.map(|(_, bytes)| bytes).sum::<u64>()
+    }
+
     /// The indexes of the entries.
     pub(crate) fn indexes(&self) -> std::ops::Range<u64> {
         self.first_index..self.end_index()

@@ -10,7 +10,7 @@ use super::{
     format::{self, BodyFileVersion, RECORD_HEAD_BYTES},
 };
 use crate::{
-    fs::FileHandle,
+    fs::{FileHandle, RetryRule, retry, write_paced_with_retries},
     limits::{BODY_FILE_BYTES_MAX, DAY_MS, FILE_WRITE_BYTES},
     planted,
     state::MessageLocation,
@@ -24,6 +24,7 @@ pub(crate) struct BodyFileWriter<'a> {
     open_by_day: BTreeMap<u32, OpenBodyFile>,
     /// Files that have reached their maximum size.
     full: Vec<OpenBodyFile>,
+    should_retry: RetryRule<'a>,
 }
 
 struct OpenBodyFile {
@@ -39,7 +40,18 @@ struct OpenBodyFile {
 
 impl<'a> BodyFileWriter<'a> {
     pub(super) fn new(body_files: &'a BodyFiles, version: BodyFileVersion) -> Self {
-        Self { body_files, version, open_by_day: BTreeMap::new(), full: Vec::new() }
+        Self {
+            body_files,
+            version,
+            open_by_day: BTreeMap::new(),
+            full: Vec::new(),
+            should_retry: &|_| false,
+        }
+    }
+
+    /// For a caller that cannot begin again, because it reads its records only once.
+    pub(crate) fn with_retries(self, should_retry: RetryRule<'a>) -> Self {
+        Self { should_retry, ..self }
     }
 
     /// Appends a message record and returns its location.
@@ -52,7 +64,9 @@ impl<'a> BodyFileWriter<'a> {
         let day = u32::try_from(expires_at_ms / DAY_MS).unwrap_or(u32::MAX);
         let mut file = match self.open_by_day.remove(&day) {
             Some(file) => file,
-            None => OpenBodyFile::create(self.body_files, self.version, day)?,
+            None => retry(self.should_retry, || {
+                OpenBodyFile::create(self.body_files, self.version, day)
+            })?,
         };
         let offset = file.next_offset().saturating_add(RECORD_HEAD_BYTES as u64);
         file.append(record, crc);
@@ -62,10 +76,10 @@ impl<'a> BodyFileWriter<'a> {
             offset: u32::try_from(offset).unwrap_or(u32::MAX),
         };
         if file.buffer.len() >= FILE_WRITE_BYTES {
-            file.flush()?;
+            file.flush(self.should_retry)?;
         }
         if file.next_offset() >= BODY_FILE_BYTES_MAX {
-            file.finish()?;
+            file.finish(self.should_retry)?;
             self.full.push(file);
         } else {
             self.open_by_day.insert(day, file);
@@ -77,7 +91,7 @@ impl<'a> BodyFileWriter<'a> {
     pub(crate) fn finish(self) -> Result<(), BodyError> {
         let mut written = self.full;
         for mut file in self.open_by_day.into_values() {
-            file.finish()?;
+            file.finish(self.should_retry)?;
             written.push(file);
         }
         for file in &written {
@@ -86,7 +100,10 @@ impl<'a> BodyFileWriter<'a> {
             }
             file.file.sync_data().map_err(BodyError::io("sync", &file.path))?;
         }
-        if written.is_empty() { Ok(()) } else { self.body_files.sync_dir() }
+        if written.is_empty() {
+            return Ok(());
+        }
+        retry(self.should_retry, || self.body_files.sync_dir())
     }
 }
 
@@ -118,18 +135,19 @@ impl OpenBodyFile {
     }
 
     /// Writes the rest of the file, and frees its buffer.
-    fn finish(&mut self) -> Result<(), BodyError> {
+    fn finish(&mut self, should_retry: RetryRule<'_>) -> Result<(), BodyError> {
         if let Some(blocks) = self.blocks.take() {
             blocks.finish(&mut self.buffer);
         }
-        self.flush()?;
+        self.flush(should_retry)?;
         self.buffer = BytesMut::new();
         Ok(())
     }
 
-    fn flush(&mut self) -> Result<(), BodyError> {
+    fn flush(&mut self, should_retry: RetryRule<'_>) -> Result<(), BodyError> {
         let bytes = self.buffer.split();
-        let written = crate::fs::write_paced(&*self.file, &bytes, self.written_bytes);
+        let written =
+            write_paced_with_retries(&*self.file, &bytes, self.written_bytes, should_retry);
         written.map_err(BodyError::io("write", &self.path))?;
         self.written_bytes = self.written_bytes.saturating_add(bytes.len() as u64);
         Ok(())

@@ -74,7 +74,7 @@ fn an_import_in_place_frees_the_old_values_before_it_reads_the_new_ones() {
             checks += 1;
         }
     };
-    shard.import_in_place(&mut ObservedReader(&export, check)).unwrap();
+    shard.import_in_place(&mut ObservedReader(&export, check), &|_| false).unwrap();
     assert!(checks > 0 && shard.owns_value(&key(0)));
     assert_eq!(shard.state_hash(), leader.shard.state_hash());
     assert_eq!(replica.reopen_after_power_cut().shard.state_hash(), leader.shard.state_hash());
@@ -85,10 +85,38 @@ fn a_failed_import_in_place_leaves_the_files_whole() {
     let (replica, _, export) = replica_behind_its_leader();
     let before = replica.shard.state_hash();
     replica.shard.checkpoint().unwrap();
-    assert!(replica.shard.import_in_place(&mut &export[..export.len() / 2]).is_err());
+    assert!(replica.shard.import_in_place(&mut &export[..export.len() / 2], &|_| false).is_err());
     assert!(replica.shard.checkpoint().is_err(), "the empty state must not be saved");
     replica.shard.compact().unwrap();
     assert_eq!(replica.reopen().shard.state_hash(), before);
+}
+
+#[test]
+fn an_import_in_place_goes_on_after_each_write_that_finds_the_disk_full() {
+    let [replica, leader] = [1, 2].map(|seed| TestReplica::new(seed, ShardOptions::default()));
+    let mut driver = LogDriver::initialize(&[&replica, &leader], Rules::default());
+    write_all(&mut driver, &[&leader], 0..100, &put(1, 1_000));
+    for number in 100..120 {
+        write_all(&mut driver, &[&leader], number..=number, &put(2, 10_000));
+    }
+    let mut export = Vec::new();
+    leader.shard.export(&mut export).unwrap();
+    let capacity = AtomicU64::new(replica.files.used());
+    replica.files.set_capacity(Some(replica.files.used()));
+    let add_room = |_: &(dyn std::error::Error + 'static)| {
+        replica.files.set_capacity(Some(capacity.fetch_add(4_096, Ordering::Relaxed)));
+        true
+    };
+    replica.shard.import_in_place(&mut &export[..], &add_room).unwrap();
+    assert!(capacity.into_inner() >= replica.files.used(), "the room was added in small steps");
+
+    replica.files.set_capacity(None);
+    let mut again = Vec::new();
+    replica.reopen_after_power_cut().shard.export(&mut again).unwrap();
+    assert_eq!(
+        Shard::verify_export(leader.shard.group(), &mut &again[..]).unwrap(),
+        Shard::verify_export(leader.shard.group(), &mut &export[..]).unwrap()
+    );
 }
 
 #[test]
@@ -97,7 +125,7 @@ fn an_older_export_frees_nothing() {
     let before = leader.shard.state_hash();
     let mut older = Vec::new();
     replica.shard.export(&mut older).unwrap();
-    let refused = leader.shard.import_in_place(&mut &older[..]);
+    let refused = leader.shard.import_in_place(&mut &older[..], &|_| false);
     assert!(matches!(refused, Err(ImportError::Behind { .. })), "{refused:?}");
     assert_eq!(leader.shard.state_hash(), before);
 }

@@ -3,13 +3,14 @@
 //!
 //! Snapshots are read and written on threads that may block. Only a few chunks are in memory. A
 //! snapshot is installed once it is complete and the engine has checked it. If a transfer is
-//! interrupted, the receiver keeps the received part, at most one per group. Before the sender
-//! tries again, it asks the receiver for the offset at which to continue.
+//! interrupted, the receiver keeps the received part for a while, at most one per group. Before the
+//! sender tries again, it asks the receiver for the offset at which to continue.
 
 use std::{
     collections::BTreeMap,
     io::{self, Read as _},
     sync::Arc,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -19,9 +20,11 @@ use switchboard_api::v1::install_snapshot_request::Urgency as WireUrgency;
 use switchboard_api::{limits::GRPC_MESSAGE_BYTES_MAX, v1};
 use switchboard_engine::GroupId;
 use switchboard_engine::internal::budget::{Urgency, exclude_wait};
+use switchboard_raft::limits::CATCH_UP_ABSENCE_MAX;
 use switchboard_raft::{
-    Node, PartialSnapshot, RaftVote, ReceiveError, SnapshotFile, decode_vote, encode_vote,
+    Node, PartialSnapshot, RaftVote, SnapshotFile, SnapshotReservation, decode_vote, encode_vote,
 };
+use switchboard_service::tasks::BackgroundTasks;
 use switchboard_transport::IncomingMessages;
 use tokio::{
     sync::mpsc,
@@ -32,6 +35,10 @@ use tonic::Status;
 
 use super::link::PeerTarget;
 use crate::{errors, limits};
+
+/// A received part is deleted after this time, because its sender has given up by then. It takes disk
+/// space, and may have data that is erased later.
+const PARTIAL_SNAPSHOT_AGE_MAX: Duration = CATCH_UP_ABSENCE_MAX.saturating_mul(2);
 
 /// Identifies a snapshot by the sender's `run_id` and a sequence number within that run.
 pub(crate) type SnapshotId = (u64, u64);
@@ -55,8 +62,27 @@ impl PartialSnapshots {
         (known == id && partial.bytes() == offset).then_some(partial)
     }
 
-    fn insert(&self, group: GroupId, id: SnapshotId, partial: PartialSnapshot) {
+    /// Keeps a partial snapshot until it is continued or replaced, or is too old.
+    fn insert(
+        &self,
+        group: GroupId,
+        id: SnapshotId,
+        partial: PartialSnapshot,
+        tasks: &BackgroundTasks,
+    ) {
+        let offset = partial.bytes();
         self.0.lock().insert(group, (id, partial));
+        let partials = Arc::downgrade(&self.0);
+        tasks.start_once("snapshot_expiry", async move {
+            tokio::time::sleep(PARTIAL_SNAPSHOT_AGE_MAX).await;
+            let Some(partials) = partials.upgrade() else { return };
+            let is_unchanged =
+                |_: &GroupId, (known, partial): &mut (SnapshotId, PartialSnapshot)| {
+                    *known == id && partial.bytes() == offset
+                };
+            let expired = partials.lock().extract_if(group..=group, is_unchanged).next();
+            tokio::task::spawn_blocking(move || drop(expired));
+        });
     }
 }
 
@@ -133,7 +159,7 @@ async fn send_chunks(
             return;
         }
         let due_ms = sent.saturating_mul(1_000) / limits::SNAPSHOT_BYTES_PER_S;
-        tokio::time::sleep_until(started + std::time::Duration::from_millis(due_ms)).await;
+        tokio::time::sleep_until(started + Duration::from_millis(due_ms)).await;
     }
 }
 
@@ -176,28 +202,36 @@ pub(crate) async fn receive(
     let id = (sender_run, number);
     let group = group.ok_or_else(errors::not_initialized)?;
     let vote = decode_vote(&header.vote).map_err(|error| errors::invalid_peer_message(&error))?;
-    // Installing needs the space of the file once more.
-    if !node.log().space().has_room_for(size.saturating_mul(2).saturating_sub(offset)) {
-        return Err(errors::invalid_peer_message(&ReceiveError::DiskFull));
-    }
+    // The part of another snapshot is deleted first, because it may take the room for this one.
+    let partials = partial_snapshots.clone();
+    let replica = group.clone();
+    let prepare = move || {
+        let earlier = partials.take(group_id, id, offset);
+        replica.reserve_snapshot_room(size, offset).map(|reservation| (earlier, reservation))
+    };
+    let prepared = tokio::task::spawn_blocking(prepare).await;
+    let prepared = prepared.map_err(|error| errors::invalid_peer_message(&error))?;
+    let (earlier, reservation) = prepared.map_err(|error| errors::no_room_for_snapshot(&error))?;
     let (chunks, received_chunks) = mpsc::channel::<Bytes>(limits::SNAPSHOT_CHUNKS_AHEAD_MAX);
     let node = node.clone();
     let partials = partial_snapshots.clone();
     let replica = group.clone();
     let urgency = decode_urgency(header.urgency());
+    let room = reservation.clone();
     // The thread itself keeps the received part, because a broken connection may cancel this call.
     let writing = tokio::task::spawn_blocking(move || {
-        let mut partial = match partials.take(group_id, id, offset) {
+        let mut partial = match earlier {
             Some(partial) => partial,
             None if offset == 0 => node.begin_snapshot(&replica, urgency)?,
             None => return Err(io::ErrorKind::NotFound.into()),
         };
         let _job = node.log().budget().begin_job(urgency, size);
+        let tasks = node.options().tasks.clone();
         drop((node, replica));
-        if write_chunks(&mut partial, received_chunks)? {
+        if write_chunks(&mut partial, &room, received_chunks)? {
             return partial.finish_loading();
         }
-        partials.insert(group_id, id, partial);
+        partials.insert(group_id, id, partial, &tasks);
         Err(io::Error::from(io::ErrorKind::UnexpectedEof))
     });
     let receiving = async {
@@ -218,6 +252,7 @@ pub(crate) async fn receive(
     let file =
         written.map_err(|error| received.err().unwrap_or(errors::invalid_peer_message(&error)))?;
     let vote = group.receive_snapshot(vote, file).await;
+    drop(reservation);
     let vote = vote.map_err(|error| errors::invalid_peer_message(&error))?;
     Ok(v1::InstallSnapshotResponse { vote: encode_vote(&vote) })
 }
@@ -225,6 +260,7 @@ pub(crate) async fn receive(
 /// Writes chunks until an empty one marks the end. Returns false if the stream ends before that.
 fn write_chunks(
     partial: &mut PartialSnapshot,
+    room: &SnapshotReservation,
     mut chunks: mpsc::Receiver<Bytes>,
 ) -> io::Result<bool> {
     while let Some(chunk) = exclude_wait(|| chunks.blocking_recv()) {
@@ -232,6 +268,7 @@ fn write_chunks(
             return Ok(true);
         }
         partial.write(&chunk)?;
+        room.note_written(chunk.len() as u64);
     }
     Ok(false)
 }
