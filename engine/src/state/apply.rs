@@ -24,7 +24,10 @@ use crate::{
         Command, CommandStatus, DecodedCommand, EntryReader, Init, InitCluster, RecordRef, Reply,
         Rules, ValueOperation,
     },
-    format::replayed::{FORMAT_LISTED_DEVICES, FORMAT_UNLIMITED_REVOCATIONS},
+    format::{
+        FORMAT_OLDEST, FORMAT_UNUSED_PRIMARY,
+        replayed::{FORMAT_LISTED_DEVICES, FORMAT_UNLIMITED_REVOCATIONS},
+    },
     limits::{
         EXPIRED_VALUES_PER_ENTRY, EXPIRED_VALUES_PER_PACED_COMMAND, GENERATION_MAX,
         PREFETCH_COMMANDS, SHARDS_MAX,
@@ -503,6 +506,11 @@ impl ReplicatedState {
         }
         if !context.has_format(FORMAT_UNLIMITED_REVOCATIONS) && to >= FORMAT_UNLIMITED_REVOCATIONS {
             self.logins().mark_earlier_revoked_sessions();
+        }
+        // A new shard rises from the oldest format in one step.
+        let has_served = context.has_format(FORMAT_OLDEST + 1);
+        if has_served && !context.has_format(FORMAT_UNUSED_PRIMARY) && to >= FORMAT_UNUSED_PRIMARY {
+            self.primary_logins.write().begin_incomplete(context.now_ms);
         }
         self.header.write().format = format;
         if !context.has_format(FORMAT_LISTED_DEVICES) && to >= FORMAT_LISTED_DEVICES {

@@ -161,6 +161,7 @@ impl ReplicatedState {
                 visited += self.values.table.lock().trim_bucket(bucket, own, routing);
             }
             self.access.write().trim_bucket(bucket, own);
+            self.primary_logins.write().trim_bucket(bucket, own);
         }
         if self.format() >= FORMAT_UNLIMITED_REVOCATIONS
             && !self.revocations.write().trim(own, records_max)

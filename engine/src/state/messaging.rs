@@ -13,6 +13,7 @@
 //! | `dedup` | recognises repeated message ids |
 //! | `device_keys` | the public keys of devices |
 //! | `device_rules` | which devices a user has, and which of them get a message |
+//! | `primary_logins` | the users whose primary device has logged in lately |
 //! | `tabs` | shared connections: temporary devices that stand for the primary one |
 //! | `history` | what a device has acknowledged or lost |
 //! | `position_list` | a long list that snapshots share, for revocations and the senders of a mailbox |
@@ -27,6 +28,7 @@ pub(super) mod history;
 pub(super) mod logins;
 pub(super) mod mailboxes;
 mod position_list;
+pub(super) mod primary_logins;
 pub(super) mod revocations;
 pub(super) mod sessions;
 mod tabs;

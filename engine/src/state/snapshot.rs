@@ -23,8 +23,8 @@ use bytes::{BufMut, BytesMut};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::{
-    AccessTable, GroupHeader, MarkBuckets, MetaState, ReplicatedState, RevocationList,
-    ValueSnapshot,
+    AccessTable, GroupHeader, MarkBuckets, MetaState, PrimaryLogins, ReplicatedState,
+    RevocationList, ValueSnapshot,
     messaging::{
         dedup::{DedupWindow, encode_dedup},
         user_map::SnapshotCopies,
@@ -42,6 +42,7 @@ pub(crate) struct StateSnapshot {
     pub(crate) dedup: DedupWindow,
     pub(crate) revocations: RevocationList,
     pub(crate) access: AccessTable,
+    pub(crate) primary_logins: PrimaryLogins,
     pub(crate) marks: MarkBuckets,
     pub(crate) values: ValueSnapshot,
     pub(crate) meta: Arc<MetaState>,
@@ -56,12 +57,14 @@ impl StateSnapshot {
     pub(crate) fn new(state: &Arc<ReplicatedState>) -> Self {
         let dedup = state.dedup.lock().window();
         let meta = Arc::clone(&state.meta.read());
+        let primary_logins = state.primary_logins.read().clone();
         let marks = state.marks.read().snapshot();
         Self {
             header: state.header(),
             dedup,
             revocations: state.revocations.read().snapshot(),
             access: state.access.read().clone(),
+            primary_logins,
             marks,
             values: ValueSnapshot::begin(&state.values),
             meta,
@@ -148,6 +151,7 @@ impl StateSnapshot {
         };
         let Ok(()) = self.access.encode(&mut add_part);
         let Ok(()) = self.marks.encode(&mut add_part);
+        let Ok(()) = self.primary_logins.encode(&mut add_part);
         hasher.update(&buffer);
         hasher.digest128()
     }

@@ -8,6 +8,7 @@
 //! kind 8   parts of the revocations, if there are any
 //! kind 9   parts of the access table, unless it is empty
 //! kind 11  parts of the marks of calls, if there are any
+//! kind 12  parts of the logins of primary devices, if there are any
 //! ```
 
 use std::{io, path::PathBuf};
@@ -20,8 +21,8 @@ use crate::{
     codec::{ByteReader, DecodeError},
     log::GroupId,
     state::{
-        AccessTable, Dedup, DedupWindow, GroupHeader, MarkBuckets, MetaState, ReplicatedState,
-        Revocations, decode_dedup, decode_meta, encode_dedup, encode_meta,
+        AccessTable, Dedup, DedupWindow, GroupHeader, MarkBuckets, MetaState, PrimaryLogins,
+        ReplicatedState, Revocations, decode_dedup, decode_meta, encode_dedup, encode_meta,
     },
 };
 
@@ -32,6 +33,7 @@ pub(crate) const META: u8 = 4;
 pub(crate) const REVOCATIONS: u8 = 8;
 pub(crate) const ACCESS: u8 = 9;
 pub(crate) const MARKS: u8 = 11;
+pub(crate) const PRIMARY_LOGINS: u8 = 12;
 
 /// Why the state in a checkpoint or export cannot be loaded.
 #[derive(Debug, Error)]
@@ -98,6 +100,7 @@ pub(crate) struct StateLoader {
     encoded_dedup: BytesMut,
     revocations: Revocations,
     access: AccessTable,
+    primary_logins: PrimaryLogins,
     marks: MarkBuckets,
     meta: Option<MetaState>,
 }
@@ -125,6 +128,7 @@ impl StateLoader {
                 let last_position = self.state(at)?.header().last_position();
                 self.access.decode(payload, last_position).map_err(invalid)?;
             }
+            PRIMARY_LOGINS => self.primary_logins.decode(payload).map_err(invalid)?,
             MARKS => {
                 let last_position = self.state(at)?.header().last_position();
                 self.marks.decode(payload, last_position).map_err(invalid)?;
@@ -167,7 +171,14 @@ impl StateLoader {
             return Err(inconsistent("a message id is newer than the last applied entry"));
         }
         let meta = self.meta.unwrap_or_default();
-        state.restore_tables(Dedup::new(dedup), self.revocations, self.access, self.marks, meta);
+        state.restore_tables(
+            Dedup::new(dedup),
+            self.revocations,
+            self.access,
+            self.primary_logins,
+            self.marks,
+            meta,
+        );
         Ok(state)
     }
 }

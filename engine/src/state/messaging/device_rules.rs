@@ -11,6 +11,7 @@
 //!
 //! Without a list, every device gets them, except an *unused* primary device. That is one whose user
 //! began with another device. It becomes used by a login, a tab or keys, and when no other device is left.
+//! `primary_logins` shows whether a user began with a primary device that is no longer stored.
 
 use smallvec::SmallVec;
 
@@ -24,12 +25,12 @@ use crate::{
     limits::UNLINKED_DEVICE_IDLE_MS,
 };
 
-/// The stored devices that get a message for all devices. `is_for_list`: the message was encrypted for
-/// the listed devices.
+/// The stored devices that get a message for all devices, and an unused primary device if it is stored.
+/// `is_for_list`: the message was encrypted for the listed devices.
 #[inline]
 pub(super) fn list_receivers(user: UserView<'_>, is_for_list: bool) -> SmallVec<[u16; 16]> {
     let receivers = user.devices().filter(|it| is_receiver(*it, is_for_list));
-    receivers.map(DeviceView::number).filter(|number| !is_skipped(user, *number)).collect()
+    receivers.map(DeviceView::number).collect()
 }
 
 fn is_skipped(user: UserView<'_>, number: u16) -> bool {
@@ -44,8 +45,7 @@ fn is_receiver(device: DeviceView<'_>, is_for_list: bool) -> bool {
     !device.is_unlisted() || (!is_for_list && !device.has_keys() && device.last_seen_ms() > 0)
 }
 
-/// True if the shard knows of any device that the user has used. It forgets a primary device for which
-/// nothing is stored.
+/// True if the user has used any of the stored devices.
 pub(super) fn has_used_device(user: UserView<'_>, now_ms: u64) -> bool {
     user.devices().any(|device| {
         if device.is_tab() {

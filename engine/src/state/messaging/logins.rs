@@ -15,11 +15,11 @@ use smallvec::SmallVec;
 use super::{
     access::AccessTable,
     mailboxes::ShardMailboxes,
+    primary_logins::PrimaryLogins,
     revocations::{Revocation, RevocationCause, Revocations},
     sessions::ShardSessions,
     tabs,
     user_map::{DeviceWriter, UserMap, UserView},
-    users::Mailbox,
 };
 use crate::{
     command::{
@@ -57,13 +57,14 @@ pub(in crate::state) enum TokenScope {
 pub(crate) struct ShardLogins<'a> {
     pub(in crate::state) header: &'a RwLock<GroupHeader>,
     pub(in crate::state) users: &'a UserMap,
+    pub(in crate::state) primary_logins: &'a RwLock<PrimaryLogins>,
     pub(in crate::state) revocations: &'a RwLock<Revocations>,
     pub(in crate::state) access: &'a RwLock<AccessTable>,
 }
 
 impl ShardLogins<'_> {
     fn sessions(&self) -> ShardSessions<'_> {
-        ShardSessions { users: self.users }
+        ShardSessions { users: self.users, primary_logins: self.primary_logins }
     }
 
     pub(in crate::state) fn claim_with_token(
@@ -170,6 +171,7 @@ impl ShardLogins<'_> {
         let has_causes = context.has_format(FORMAT_LASTING_REVOCATIONS);
         let cause = if has_causes { cause } else { RevocationCause::Erasure };
         let device = self.sessions().find_login_device(&command.device, context.now_ms);
+        self.sessions().remember_primary_login_of(context, &device.user);
         let Some(sessions) = self.add_revocation(context, &device, cause) else {
             return RevokeReply::refused(CommandStatus::Overloaded);
         };
@@ -188,6 +190,7 @@ impl ShardLogins<'_> {
             return EraseReply::refused(CommandStatus::Overloaded);
         };
         self.access.write().erase(&command.user);
+        self.primary_logins.write().forget(&command.user);
         values.table.lock().remove_all(&ValueKey::of_user(&command.user), context.now_ms);
         self.users.write(&command.user, |user| {
             let mut reply = EraseReply { sessions, ..EraseReply::refused(CommandStatus::Ok) };
@@ -385,7 +388,7 @@ fn is_in_use(user: UserView<'_>, revocation: &Revocation) -> bool {
 
 /// Removes everything but the session. The device is removed when the session ends.
 fn erase_device(device: &mut DeviceWriter<'_, '_>) {
-    device.change_mailbox(Mailbox::clear);
+    device.clear_mailbox();
     device.set_push_token(None);
     device.set_keys(None);
     device.set_erased(device.view().number() != PRIMARY_DEVICE);

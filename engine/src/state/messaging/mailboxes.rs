@@ -1,6 +1,6 @@
 //! Mailbox commands and reads: messages are enqueued, acknowledged, purged and fetched.
 //!
-//! The queue itself is [`Mailbox`].
+//! The queue itself is [`Mailbox`](super::users::Mailbox).
 //!
 //! `Ack` removes the messages that a device has received. `Purge` empties a mailbox.
 //!
@@ -25,9 +25,10 @@ use parking_lot::{Mutex, RwLock};
 use super::{
     access::AccessTable,
     dedup::Dedup,
-    history, tabs,
+    history,
+    primary_logins::PrimaryLogins,
+    tabs,
     user_map::{UserMap, UserView},
-    users::Mailbox,
 };
 use crate::{
     command::{
@@ -53,6 +54,7 @@ pub(in crate::state) struct EnqueueChecks {
 pub(crate) struct ShardMailboxes<'a> {
     pub(in crate::state) header: &'a RwLock<GroupHeader>,
     pub(in crate::state) users: &'a UserMap,
+    pub(in crate::state) primary_logins: &'a RwLock<PrimaryLogins>,
     pub(in crate::state) dedup: &'a Mutex<Dedup>,
     pub(in crate::state) access: &'a RwLock<AccessTable>,
     pub(in crate::state) expired_messages: &'a AtomicU64,
@@ -96,13 +98,13 @@ impl ShardMailboxes<'_> {
         self.users.write(&command.device.user, |user| {
             tabs::forbid_resuming_for(user, context, command.device.device);
             if command.device.device == PRIMARY_DEVICE {
-                tabs::for_each_tab(user, |tab| _ = tab.change_mailbox(Mailbox::clear));
+                tabs::for_each_tab(user, |tab| _ = tab.clear_mailbox());
             }
             let Some(mut device) = user.device(command.device.device) else {
                 return PurgeReply { status: CommandStatus::Ok, messages: 0, bytes: 0 };
             };
             context.drop_expired(&mut device);
-            let removed = device.change_mailbox(Mailbox::clear);
+            let removed = device.clear_mailbox();
             if removed.messages > 0 {
                 history::record_loss(&mut device, context.format);
             }
@@ -115,7 +117,7 @@ impl ShardMailboxes<'_> {
     }
 
     /// Drops expired messages and tabs from the buckets whose time slots have passed between `previous_ms`
-    /// and `now_ms`, and cleans up the same buckets of the access table.
+    /// and `now_ms`, and cleans up the same buckets of the access table and of the logins.
     pub(in crate::state) fn drop_expired(
         &self,
         previous_ms: u64,
@@ -130,6 +132,7 @@ impl ShardMailboxes<'_> {
         for slot in to.saturating_sub(buckets).max(from)..to {
             let index = usize::try_from((slot + 1) % buckets).unwrap_or(0);
             self.access.write().clean_bucket(index, now_ms, self.users);
+            self.primary_logins.write().forget_expired(index, now_ms);
             if self.users.may_have_expired(index, now_ms) {
                 let is_affected = |user: UserView<'_>| user.next_expiry_ms() <= now_ms;
                 self.users.write_bucket(index, is_affected, |_, user| {

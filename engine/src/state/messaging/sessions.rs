@@ -15,16 +15,19 @@
 
 mod locate;
 
+use parking_lot::RwLock;
+
 use super::{
     device_rules::{DeviceRemovals, find_tab_to_replace, has_used_device},
+    primary_logins::PrimaryLogins,
     tabs,
     user_map::{DeviceView, DeviceWriter, UserMap, UserView, UserWriter},
-    users::{Mailbox, SessionRecord},
+    users::SessionRecord,
 };
 use crate::{
     command::{
-        Claim, ClaimReply, CommandStatus, ForgetPushToken, PRIMARY_DEVICE, Release, ReleaseReply,
-        Session, Sweep, SweepReply, TabRefusal, Unregister, UnregisterReply,
+        Claim, ClaimReply, CommandStatus, DeviceId, ForgetPushToken, PRIMARY_DEVICE, Release,
+        ReleaseReply, Session, Sweep, SweepReply, TabRefusal, Unregister, UnregisterReply,
     },
     format::{FORMAT_UNUSED_PRIMARY, replayed::FORMAT_LISTED_DEVICES},
     limits::{SWEEP_SESSIONS_MAX, USER_BUCKETS},
@@ -36,18 +39,56 @@ pub use locate::{CompactUserPresence, UserPresence};
 /// The part of a shard's state that session commands and look-ups use.
 pub(crate) struct ShardSessions<'a> {
     pub(in crate::state) users: &'a UserMap,
+    pub(in crate::state) primary_logins: &'a RwLock<PrimaryLogins>,
 }
 
 impl ShardSessions<'_> {
     pub(in crate::state) fn claim(&self, context: &ApplyContext, command: &Claim) -> ClaimReply {
         self.users.write_hashed(&command.device.user, context.hashes.user, |user| {
-            let is_first_device = is_first_device(user.view(), context, command.device.device);
+            let is_first_device = self.is_first_device(user.view(), context, &command.device);
             let reply = claim_device(user, context, command);
             if is_first_device && reply.status == CommandStatus::Ok {
                 user.mark_primary_as_unused();
             }
             reply
         })
+    }
+
+    /// True if a claim of `device` marks the primary device as unused.
+    #[inline]
+    fn is_first_device(
+        &self,
+        user: UserView<'_>,
+        context: &ApplyContext,
+        device: &DeviceId,
+    ) -> bool {
+        device.device != PRIMARY_DEVICE
+            && context.has_format(FORMAT_UNUSED_PRIMARY)
+            && !has_used_device(user, context.now_ms)
+            && !self.primary_logins.read().contains(&device.user, context.now_ms)
+    }
+
+    /// Remembers the login, if `device` has a session of the primary device or of a tab. A revoked session
+    /// does not count, because its user may have been erased. A device with keys stays stored anyway.
+    #[inline]
+    fn remember_primary_login(&self, context: &ApplyContext, name: &[u8], device: DeviceView<'_>) {
+        if device.login_number() == PRIMARY_DEVICE
+            && device.is_connected()
+            && !device.is_revoked()
+            && !device.has_keys()
+            && context.has_format(FORMAT_UNUSED_PRIMARY)
+        {
+            self.primary_logins.write().remember(name, context.now_ms);
+        }
+    }
+
+    /// Call it before a revocation, after which the sessions of the user no longer count.
+    pub(super) fn remember_primary_login_of(&self, context: &ApplyContext, name: &[u8]) {
+        self.users.read(name, |user| {
+            for device in user.devices() {
+                self.remember_primary_login(context, name, device);
+            }
+        });
     }
 
     /// The device of `command` has the number of the new tab.
@@ -68,6 +109,10 @@ impl ShardSessions<'_> {
                 replaced = replace_tab(user, command, tab_number);
             }
             tabs::add_tab(user, context, number);
+            // A tab can also be removed without the end of its session.
+            if context.has_format(FORMAT_UNUSED_PRIMARY) {
+                self.primary_logins.write().remember(&command.device.user, context.now_ms);
+            }
             Ok(ClaimReply { replaced, ..begin_tab_session(user, context, command) })
         })
     }
@@ -123,6 +168,7 @@ impl ShardSessions<'_> {
                 && let Some(current) = device.view().session()
                 && (command.epoch == 0 || command.epoch == current.epoch)
             {
+                self.remember_primary_login(context, name, device.view());
                 end_session(&mut device, context);
                 session = Some(current.to_session(name, number));
             }
@@ -147,6 +193,7 @@ impl ShardSessions<'_> {
             let messages = user.view().mailbox(number).usage().messages;
             user.remove_device(number);
             if number == PRIMARY_DEVICE {
+                self.primary_logins.write().forget(name);
                 tabs::for_each_tab(user, |tab| tabs::remove_tab(tab, context, name));
             }
             UnregisterReply {
@@ -183,9 +230,10 @@ impl ShardSessions<'_> {
         };
         let is_affected = |user: UserView<'_>| user.devices().any(has_ended);
         let mut sessions = 0;
-        self.users.write_bucket(bucket, is_affected, |_, user| {
+        self.users.write_bucket(bucket, is_affected, |name, user| {
             user.for_each_device(|device| {
                 if has_ended(device.view()) {
+                    self.remember_primary_login(context, name, device.view());
                     end_session(device, context);
                     sessions += 1;
                 }
@@ -193,14 +241,6 @@ impl ShardSessions<'_> {
         });
         sessions
     }
-}
-
-/// True if a claim of `number` marks the primary device as unused.
-#[inline]
-fn is_first_device(user: UserView<'_>, context: &ApplyContext, number: u16) -> bool {
-    number != PRIMARY_DEVICE
-        && context.has_format(FORMAT_UNUSED_PRIMARY)
-        && !has_used_device(user, context.now_ms)
 }
 
 #[inline]
@@ -258,7 +298,7 @@ fn begin_session(
     }
     if context.has_format(FORMAT_LISTED_DEVICES) && user.view().device(number).is_none() {
         let waiting = removals.messages_for_new_device(user.view());
-        user.device_or_insert(number).change_mailbox(|mailbox| *mailbox = waiting);
+        user.device_or_insert(number).change_mailbox(|mailbox| mailbox.replace(waiting));
     }
     let mut device = user.device_or_insert(number);
     context.drop_expired(&mut device);
@@ -305,6 +345,6 @@ fn end_session(device: &mut DeviceWriter<'_, '_>, context: &ApplyContext) {
     device.set_offline(context.unix_ms);
     // Without its messages, an erased device is removed. It may have got new ones.
     if device.view().is_erased() {
-        device.change_mailbox(Mailbox::clear);
+        device.clear_mailbox();
     }
 }

@@ -332,7 +332,7 @@ fn the_bytes_of_a_removal_and_of_a_revoked_session_are_stable() {
 
 #[test]
 fn the_bytes_of_a_tab_in_an_entry_and_in_an_export_are_stable() {
-    let (entry, _, export) = encode_and_apply(&[
+    let (entry, replica, export) = encode_and_apply(&[
         Command::RaiseFormat(RaiseFormat { to: 10 }),
         enqueue("bob", 0, 1, "waits"),
         claim_tab(&device("bob", 40_000), 5, START_MS),
@@ -340,12 +340,18 @@ fn the_bytes_of_a_tab_in_an_entry_and_in_an_export_are_stable() {
     ]);
     assert_golden("entry-tabs-v10.hex", &entry, ENTRY_TABS);
     assert_golden("export-tabs-v10.hex", &export, EXPORT_TABS);
+    // This export has the record twice: for the primary device and for the tab.
+    let other = TestReplica::new(2, ShardOptions::default());
+    other.shard.import(&mut &from_hex(EXPORT_TABS)[..]).expect("import");
+    assert_eq!(other.shard.state_hash(), replica.shard.state_hash());
+    assert_eq!(other.fetch(&device("bob", 40_000)).messages[0].body, "waits");
 }
 
 #[test]
-fn the_bytes_of_an_ended_tab_and_of_an_unused_primary_device_are_stable() {
+fn the_bytes_of_an_ended_tab_and_of_used_and_unused_primary_devices_are_stable() {
     let tab = device("bob", 40_000);
     let (entry, replica, export) = encode_and_apply(&[
+        Command::RaiseFormat(RaiseFormat { to: 10 }),
         Command::RaiseFormat(RaiseFormat { to: 11 }),
         claim_tab(&tab, 5, START_MS),
         with_user_token(resume_tab(&tab, 6, START_MS)),

@@ -22,16 +22,18 @@ pub(super) struct TestShard {
 
 impl TestShard {
     pub(super) fn new() -> Self {
-        let replica = TestReplica::new(1, ShardOptions::default());
-        let driver = LogDriver::initialize(&[&replica], Rules::default());
-        let mut shard = Self { replica, driver };
-        shard.propose(Command::RaiseFormat(RaiseFormat { to: FORMAT_OLDEST_SERVED }));
-        shard
+        Self::in_format(FORMAT_OLDEST_SERVED)
     }
 
     pub(super) fn in_format_11() -> Self {
-        let mut shard = Self::new();
-        shard.propose(Command::RaiseFormat(RaiseFormat { to: 11 }));
+        Self::in_format(11)
+    }
+
+    fn in_format(to: u32) -> Self {
+        let replica = TestReplica::new(1, ShardOptions::default());
+        let driver = LogDriver::initialize(&[&replica], Rules::default());
+        let mut shard = Self { replica, driver };
+        shard.propose(Command::RaiseFormat(RaiseFormat { to }));
         shard
     }
 

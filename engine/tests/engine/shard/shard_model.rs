@@ -9,7 +9,7 @@ use switchboard_engine::{
     internal::{
         Claim, ClaimReply, ClaimWithToken, Command, DeviceEnqueueReply, Enqueue, EnqueueReply,
         FormatFeature, Reply, Shard, TabRefusal,
-        limits::{ENDED_TAB_LIFE_MS, REVOCATION_LIFE_MS},
+        limits::{DAY_MS, ENDED_TAB_LIFE_MS, PRIMARY_LOGIN_LIFE_MS, REVOCATION_LIFE_MS},
         replayed::{
             FORMAT_FULL_RECEIPT_LIMITS, FORMAT_LISTED_DEVICES, FORMAT_UNLIMITED_REVOCATIONS,
         },
@@ -101,9 +101,13 @@ pub(crate) struct ShardModel {
     ids: BTreeMap<ModelMessageId, (u64, u64)>,
     /// The seqs of the messages that no new device inherits.
     for_one_device: BTreeSet<u64>,
-    /// The users whose first device had another number, and whether that is certain. A shard may have
-    /// forgotten a login of the primary device, so the model then follows the next message.
+    /// The users whose first device had another number, and whether that is certain. A shard knows
+    /// of an expired login only while the device is stored, so the model then follows the next message.
     unused_primaries: BTreeMap<Bytes, bool>,
+    /// When the login of each user's primary device or tab expires.
+    primary_logins: BTreeMap<Bytes, u64>,
+    /// When the logins from before format 11 have expired.
+    earlier_logins_expire_at_ms: u64,
     /// Position and time of the latest revocation of each device. Device 0 stands for all devices
     /// of the user.
     revocations: BTreeMap<DeviceId, (u64, u64)>,
@@ -126,6 +130,8 @@ impl ShardModel {
             ids: BTreeMap::new(),
             for_one_device: BTreeSet::new(),
             unused_primaries: BTreeMap::new(),
+            primary_logins: BTreeMap::new(),
+            earlier_logins_expire_at_ms: 0,
             revocations: BTreeMap::new(),
             operator_revocations: BTreeMap::new(),
             long_revoked_epochs: BTreeSet::new(),
@@ -136,6 +142,7 @@ impl ShardModel {
     /// Sets log time, removes expired messages and tabs, and forgets old revocations.
     pub(crate) fn advance_to(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
+        self.primary_logins.retain(|_, expires_at_ms| *expires_at_ms > now_ms);
         self.devices.retain(|_, device| device.tab_expiry_ms.is_none_or(|at_ms| at_ms > now_ms));
         for device in self.devices.values_mut() {
             device.mailbox.retain(|message| message.expires_at_ms > now_ms);
@@ -201,7 +208,18 @@ impl ShardModel {
         self.remove_ended();
     }
 
+    fn remember_primary_login(&mut self, id: &DeviceId) {
+        let session = self.device(id).session;
+        let is_valid = session.is_some_and(|it| !self.revoked_epochs().contains(&it.epoch));
+        let is_primary = self.login_of(id).device == PRIMARY_DEVICE;
+        if is_valid && is_primary && FormatFeature::UnusedPrimary.is_in(self.format) {
+            let expires_at_ms = (self.now_ms + PRIMARY_LOGIN_LIFE_MS).next_multiple_of(DAY_MS);
+            self.primary_logins.insert(id.user.clone(), expires_at_ms);
+        }
+    }
+
     fn end_session(&mut self, id: &DeviceId) -> Option<ModelSession> {
+        self.remember_primary_login(id);
         let tab_expiry_ms = self.is_resumable(id).then_some(self.now_ms + ENDED_TAB_LIFE_MS);
         let device = self.devices.get_mut(id)?;
         let ended = device.session.take()?;
@@ -220,6 +238,9 @@ impl ShardModel {
 
     /// Whether a message for all devices leaves out the primary one. `was_skipped` is what the shard did.
     fn skips_primary(&mut self, user: &Bytes, was_skipped: bool) -> bool {
+        if self.now_ms < self.earlier_logins_expire_at_ms {
+            return false;
+        }
         let Some(is_certain) = self.unused_primaries.remove(user) else { return false };
         if is_certain || was_skipped {
             self.unused_primaries.insert(user.clone(), true);
@@ -360,18 +381,19 @@ impl ShardModel {
     }
 
     /// Returns the replaced session and the evicted device (0 if none). `None` if the user has too
-    /// many devices. See [`Self::inherit_messages`] for `has_backlog`.
+    /// many devices. See [`Self::inherit_messages`] for `backlog`.
     pub(crate) fn claim(
         &mut self,
         id: &DeviceId,
         epoch: u64,
         connection_id: u64,
-        has_backlog: bool,
+        backlog: u64,
     ) -> Option<(Option<ModelSession>, u16)> {
         let primary = self.device(&primary_of(id));
         let is_first = FormatFeature::UnusedPrimary.is_in(self.format)
             && id.device != PRIMARY_DEVICE
             && primary.session.is_none()
+            && !self.primary_logins.contains_key(&id.user)
             && !self.has_other_device(&id.user);
         if id.device == PRIMARY_DEVICE {
             self.unused_primaries.remove(&id.user);
@@ -383,7 +405,7 @@ impl ShardModel {
             self.devices.remove(&DeviceId { user: id.user.clone(), device: evicted });
         }
         if self.format >= FORMAT_LISTED_DEVICES && !self.devices.contains_key(id) {
-            let mailbox = self.inherit_messages(id, has_backlog);
+            let mailbox = self.inherit_messages(id, backlog);
             self.devices.insert(id.clone(), ModelDevice { mailbox, ..<_>::default() });
         }
         if is_first {
@@ -397,9 +419,23 @@ impl ShardModel {
     }
 
     /// What a new device gets of the messages for a primary device that has not logged in. A shard may
-    /// forget an earlier login, so the model then follows the shard (`has_backlog`).
-    fn inherit_messages(&self, new: &DeviceId, has_backlog: bool) -> Vec<ModelMessage> {
-        let skips_primary = self.unused_primaries.contains_key(&new.user);
+    /// forget an earlier login, so the model then follows the `backlog` in its reply.
+    fn inherit_messages(&self, new: &DeviceId, backlog: u64) -> Vec<ModelMessage> {
+        if let Some(is_certain) = self.unused_primaries.get(&new.user) {
+            let mailbox = self.find_common_messages(new, true, backlog > 0);
+            if *is_certain || mailbox.len() as u64 == backlog {
+                return mailbox;
+            }
+        }
+        self.find_common_messages(new, false, backlog > 0)
+    }
+
+    fn find_common_messages(
+        &self,
+        new: &DeviceId,
+        skips_primary: bool,
+        has_backlog: bool,
+    ) -> Vec<ModelMessage> {
         let mut receivers = self.devices.iter().filter(|(id, it)| {
             id.user == new.user && !it.is_tab && !(skips_primary && id.device == PRIMARY_DEVICE)
         });
@@ -433,6 +469,7 @@ impl ShardModel {
         let mailbox = self.device(&primary_of(id)).mailbox;
         let tab = ModelDevice { session: Some(session), mailbox, is_tab: true, ..<_>::default() };
         self.devices.insert(id.clone(), tab);
+        self.remember_primary_login(id);
         Ok(replaced)
     }
 
@@ -485,6 +522,7 @@ impl ShardModel {
     /// Returns the ended session and the number of removed messages.
     pub(crate) fn unregister(&mut self, id: &DeviceId) -> (Option<ModelSession>, usize) {
         if id.device == PRIMARY_DEVICE {
+            self.primary_logins.remove(&id.user);
             self.tabs_of(&id.user).iter().for_each(|tab| self.end_tab(tab));
         }
         let removed = self.devices.remove(id).unwrap_or_default();
@@ -563,6 +601,9 @@ impl ShardModel {
 
     /// Records a revocation, and returns the number of sessions that it revokes.
     fn revoke(&mut self, device: &DeviceId, position: u64, is_removal: bool) -> usize {
+        for number in self.stored_numbers(&device.user) {
+            self.remember_primary_login(&DeviceId::new(device.user.clone(), number));
+        }
         let device = &self.login_of(device);
         let is_addressed = |id: &DeviceId| {
             id.user == device.user && [ALL_DEVICES, id.device].contains(&device.device)
@@ -589,6 +630,7 @@ impl ShardModel {
         let mut messages = 0;
         let mut devices = 0;
         self.revoke(&DeviceId { user: user.clone(), device: ALL_DEVICES }, position, false);
+        self.primary_logins.remove(user);
         for (id, device) in self.devices.iter_mut().filter(|(id, _)| id.user == *user) {
             messages += std::mem::take(&mut device.mailbox).len() as u64;
             device.is_erased = id.device != PRIMARY_DEVICE;
@@ -690,6 +732,10 @@ pub(crate) fn check_reply(model: &mut ShardModel, position: u64, command: &Comma
         (Command::Init(c), Reply::Done(CommandStatus::Ok)) => model.generation = c.generation,
         (Command::RaiseFormat(c), Reply::Done(CommandStatus::Ok)) => {
             assert!(c.to >= model.format);
+            let first = FormatFeature::UnusedPrimary.first_format();
+            if (2..first).contains(&model.format) && c.to >= first {
+                model.earlier_logins_expire_at_ms = model.now_ms + PRIMARY_LOGIN_LIFE_MS;
+            }
             model.format = c.to;
         }
         (Command::RaiseFormat(c), Reply::Done(CommandStatus::Invalid)) => {
@@ -736,7 +782,7 @@ fn check_shared_claim(
 }
 
 fn check_claim(model: &mut ShardModel, position: u64, c: &Claim, reply: &ClaimReply) {
-    let expected = model.claim(&c.device, position, c.connection_id, reply.backlog > 0);
+    let expected = model.claim(&c.device, position, c.connection_id, reply.backlog);
     let Some((replaced, evicted)) = expected else {
         return assert_eq!(reply.status, CommandStatus::Invalid);
     };

@@ -128,7 +128,8 @@ fn a_store_of_format_10_rises_for_a_tab_or_for_a_user_who_begins_with_another_de
         } else {
             let _app = gateway.connect(("dave", 2), login_time()).unwrap();
             store.directory().send(("ann", 1), 1, "dave", "").unwrap();
-            assert_eq!(store.stat(&DeviceId::new("dave", 1)).unwrap().messages, 0);
+            let waiting = store.stat(&DeviceId::new("dave", 1)).unwrap().messages;
+            assert_eq!(waiting, 1, "format 10 may have forgotten a login of device 1");
         }
         assert_eq!(store_format(&store), FORMAT_NEWEST);
     }

@@ -129,11 +129,17 @@ impl ShardMailboxes<'_> {
     ) -> EnqueueReply {
         let is_for_list = checks.device_list_version.is_some();
         let numbers: SmallVec<[u16; 16]> = if command.to_device == ALL_DEVICES {
+            let skips_primary = user.view().skips_primary()
+                && self.primary_logins.read().is_complete(context.now_ms);
             // If nothing is stored in a new record, it is removed again after the command.
-            if user.view().has_device(PRIMARY_DEVICE) && !user.view().skips_primary() {
+            if user.view().has_device(PRIMARY_DEVICE) && !skips_primary {
                 user.device_or_insert(PRIMARY_DEVICE);
             }
-            list_receivers(user.view(), is_for_list)
+            let mut receivers = list_receivers(user.view(), is_for_list);
+            if skips_primary {
+                receivers.retain(|number| *number != PRIMARY_DEVICE);
+            }
+            receivers
         } else if user.view().has_device(command.to_device)
             && !tabs::is_tab(user.view(), command.to_device)
         {

@@ -38,8 +38,13 @@ impl UserHashes {
 
     #[inline(always)]
     pub(super) fn bucket(self) -> usize {
-        (self.fixed << SHARDS_MAX.ilog2() >> (u64::BITS - USER_BUCKETS.ilog2())) as usize
+        bucket_of_fixed_hash(self.fixed)
     }
+}
+
+#[inline(always)]
+pub(crate) fn bucket_of_fixed_hash(hash: u64) -> usize {
+    (hash << SHARDS_MAX.ilog2() >> (u64::BITS - USER_BUCKETS.ilog2())) as usize
 }
 
 /// What the map needs to find a user.

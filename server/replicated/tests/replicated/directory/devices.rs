@@ -42,6 +42,11 @@ pub(super) async fn check_user_who_has_only_the_app(setup: &Setup) {
     open_tab(&setup.west, "app-bob").await.close().await.unwrap();
     notify(setup, 2, "app-bob", "for the site too").await;
     assert_eq!(list(setup, "app-bob").await, [(1, false, 1), (2, true, 1)]);
+
+    connect(&setup.west, "app-ann").await.close().await.unwrap();
+    let _app = setup.east.connect(("app-ann", 2), SystemTime::now()).await.unwrap();
+    notify(setup, 3, "app-ann", "for the device that came first too").await;
+    assert_eq!(list(setup, "app-ann").await, [(1, false, 1), (2, true, 1)]);
 }
 
 pub(super) async fn check_list(setup: &Setup) {
