@@ -238,11 +238,12 @@ impl Shard {
         (progress != DefragmentationProgress::Finished).then(|| cursor.saturating_add(1))
     }
 
-    /// Whether more values or revocations have expired by `now_ms`, or were flushed, than one entry frees.
+    /// Whether more values, revocations or marks have expired by `now_ms`, or were flushed, than one entry
+    /// frees.
     #[must_use]
     pub fn has_expiry_backlog(&self, now_ms: u64) -> bool {
         let state = self.state.load();
-        if state.has_revocation_backlog(now_ms) {
+        if state.has_revocation_backlog(now_ms) || state.has_mark_backlog(now_ms) {
             return true;
         }
         let table = state.values.table.lock();

@@ -6,12 +6,16 @@
 //!
 //! A mark names no user. So after a split both halves keep all marks until they expire.
 //!
+//! From format 11 on, a shard forgets no mark early. Its leader bounds their memory: it refuses calls
+//! before they reach the log.
+//!
 //! Most final refusals leave a mark too. Cancelling a claim is an rpc of its own, because a node of
 //! 0.7.0 would run a claim with an unknown flag as a real claim.
 //!
 //! Rejected alternatives:
 //! - A check by the leader alone. It must see entries that are not yet applied, and a new leader
 //!   has forgotten the calls.
+//! - A budget that `apply` enforces. No one number of bytes suits small and large nodes.
 //! - A deadline in each request. It needs agreeing clocks, and lengthens a failover.
 //! - A floor of connection ids for each gateway. It does not protect a newer login at another
 //!   gateway.
@@ -33,8 +37,14 @@ use crate::{
 
 /// A change during a snapshot copies one bucket.
 const BUCKETS: usize = 64;
+/// The id, the position, the time, the status and two numbers.
+const ENCODED_MARK_BYTES: u64 = 16 + 8 + 8 + 1 + 2 * 8;
 /// One entry forgets at most this many expired marks, so that it stays short.
 const EXPIRED_MARKS_PER_ENTRY: usize = 4_096;
+/// An idle group writes no entry to forget this many expired marks.
+const IDLE_MARKS_MAX: usize = 64;
+/// An id and its mark, in nodes of a tree that are a little more than half full.
+const TREE_BYTES_PER_MARK: usize = 96;
 
 /// What a group remembers of one call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +56,12 @@ pub(crate) struct Mark {
     pub(crate) status: CommandStatus,
     /// The numbers in the reply. Their meaning depends on the command.
     pub(crate) numbers: [u64; 2],
+}
+
+impl Mark {
+    fn expires_at_ms(self) -> u64 {
+        self.at_ms.saturating_add(MARK_LIFE_MS)
+    }
 }
 
 /// The marks by their ids. A clone is cheap, and is a snapshot.
@@ -132,6 +148,16 @@ impl CallMarks {
         self.by_id.clone()
     }
 
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        let queue_bytes = self.by_age.capacity() * size_of::<MarkId>();
+        (self.by_age.len() * TREE_BYTES_PER_MARK + queue_bytes) as u64
+    }
+
+    /// The length of all parts that [`MarkBuckets::encode`] writes.
+    pub(crate) fn encoded_len(&self) -> u64 {
+        self.by_age.len() as u64 * ENCODED_MARK_BYTES
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.by_age.is_empty()
     }
@@ -142,17 +168,36 @@ impl CallMarks {
 
     /// The id must have no mark.
     pub(crate) fn insert(&mut self, id: MarkId, mark: Mark) {
-        if self.by_age.len() >= MARKS_MAX {
-            self.forget_oldest();
-        }
         self.by_id.bucket_mut(id).insert(id, mark);
         self.by_age.push_back(id);
     }
 
+    /// Forgets the oldest mark if there are [`MARKS_MAX`].
+    pub(crate) fn make_room(&mut self) {
+        if self.by_age.len() >= MARKS_MAX {
+            self.forget_oldest();
+        }
+    }
+
+    /// When an entry is due that forgets marks. Without it, a shard that refuses all calls for the memory
+    /// of its marks would never free them.
+    pub(crate) fn next_due_ms(&self) -> Option<u64> {
+        self.find_by_age(IDLE_MARKS_MAX).map(Mark::expires_at_ms)
+    }
+
+    /// True if more marks have expired than one entry forgets.
+    pub(crate) fn has_backlog(&self, now_ms: u64) -> bool {
+        self.find_by_age(EXPIRED_MARKS_PER_ENTRY).is_some_and(|mark| mark.expires_at_ms() <= now_ms)
+    }
+
+    /// The oldest mark has the `rank` 0.
+    fn find_by_age(&self, rank: usize) -> Option<Mark> {
+        self.get(*self.by_age.get(rank)?)
+    }
+
     pub(crate) fn forget_expired(&mut self, now_ms: u64) {
         for _ in 0..EXPIRED_MARKS_PER_ENTRY {
-            let Some(oldest) = self.by_age.front().and_then(|id| self.get(*id)) else { return };
-            if oldest.at_ms.saturating_add(MARK_LIFE_MS) > now_ms {
+            if self.find_by_age(0).is_none_or(|oldest| oldest.expires_at_ms() > now_ms) {
                 return;
             }
             self.forget_oldest();
@@ -230,10 +275,15 @@ mod tests {
     }
 
     #[test]
-    fn a_full_table_forgets_its_oldest_mark() {
-        let marks = marks_up_to(MARKS_MAX as u64 + 1);
-        assert_eq!(marks.by_age.len(), MARKS_MAX);
-        assert!(marks.get(id(1)).is_none());
-        assert!(marks.get(id(2)).is_some());
+    fn entries_are_due_until_few_expired_marks_are_left() {
+        assert_eq!(marks_up_to(IDLE_MARKS_MAX as u64).next_due_ms(), None);
+        let count = (EXPIRED_MARKS_PER_ENTRY + IDLE_MARKS_MAX + 1) as u64;
+        let mut marks = marks_up_to(count);
+        let now_ms = MARK_LIFE_MS + count;
+        assert!(marks.has_backlog(now_ms) && !marks.has_backlog(MARK_LIFE_MS));
+        marks.forget_expired(now_ms);
+        assert_eq!((marks.has_backlog(now_ms), marks.next_due_ms()), (false, Some(now_ms)));
+        marks.forget_expired(now_ms);
+        assert_eq!((marks.memory_bytes(), marks.next_due_ms()), (0, None));
     }
 }

@@ -3,22 +3,87 @@
 //! | command | leaves a mark | is refused by a mark |
 //! |---|---|---|
 //! | `Marked` | yes | yes |
+//! | a marked ack of seqs below its position | from format 11 on no, because no later message gets such a seq | yes |
 //! | a claim | no, so an ordinary login stores nothing more | yes |
 //! | `CancelClaim` | that of its claim | no |
 
 use super::{ApplyContext, ReplicatedState, marks::Mark};
 use crate::{
     command::{
-        ALL_DEVICES, CancelClaim, Claim, ClaimReply, Command, CommandStatus, DeviceId, MarkId,
-        MarkedCommand, Release, ReleaseReply, Reply, TabRefusal,
+        ALL_DEVICES, Ack, CancelClaim, Claim, ClaimReply, Command, CommandStatus, DeviceId, MarkId,
+        MarkedCommand, Purge, Release, ReleaseReply, Reply, TabRefusal, Unregister,
     },
+    format::FORMAT_LASTING_MARKS,
     planted,
     state::SessionRecord,
 };
 
+/// Whether a command would add a mark, if it were applied next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MarkNeed {
+    /// The command has a mark already, or leaves none.
+    None,
+    /// The command leaves a mark, and removes waiting messages, or is a login that gets some.
+    ForDrain,
+    New,
+}
+
 impl ReplicatedState {
     pub(crate) fn find_mark(&self, id: MarkId) -> Option<Mark> {
         self.marks.read().get(id)
+    }
+
+    pub(crate) fn has_mark_backlog(&self, now_ms: u64) -> bool {
+        self.marks.read().has_backlog(now_ms)
+    }
+
+    pub(crate) fn mark_need(&self, command: &Command) -> MarkNeed {
+        let is_unmarked = |id| self.find_mark(id).is_none();
+        match command {
+            Command::CancelClaim(cancel) if cancel.mark_id().is_some_and(is_unmarked) => {
+                MarkNeed::New
+            }
+            Command::Marked(marked) if is_unmarked(marked.id) => {
+                let next_position = self.header.read().last_position().saturating_add(1);
+                if !leaves_mark(marked, next_position, self.format()) {
+                    MarkNeed::None
+                } else if marked.answer.is_none() && self.drains_messages(&marked.command) {
+                    MarkNeed::ForDrain
+                } else {
+                    MarkNeed::New
+                }
+            }
+            _ => MarkNeed::None,
+        }
+    }
+
+    fn drains_messages(&self, command: &Command) -> bool {
+        let has_messages = |device: &DeviceId| {
+            self.users.read(&device.user, |user| !user.mailbox(device.device).is_empty())
+        };
+        match command {
+            Command::Ack(ack) => self.acknowledges_messages(ack),
+            Command::Purge(Purge { device, .. }) | Command::Unregister(Unregister { device }) => {
+                has_messages(device)
+            }
+            Command::Erase(erase) => self
+                .users
+                .read(&erase.user, |user| user.devices().any(|device| device.has_messages())),
+            _ => command.claimed_mailbox().is_some_and(|device| has_messages(&device)),
+        }
+    }
+
+    fn acknowledges_messages(&self, ack: &Ack) -> bool {
+        self.users.read(&ack.device.user, |user| {
+            let Some(device) = user.device(ack.device.device) else { return false };
+            let has_epoch = device.session().is_some_and(|session| session.epoch == ack.epoch);
+            if device.is_ended_tab() || (ack.epoch != 0 && !has_epoch) {
+                return false;
+            }
+            let mailbox = device.mailbox();
+            mailbox.iter().next().is_some_and(|oldest| oldest.seq() <= ack.up_to_seq)
+                || ack.seqs.iter().any(|seq| mailbox.get(*seq).is_some())
+        })
     }
 
     /// `run` applies the command inside `marked`.
@@ -45,7 +110,9 @@ impl ReplicatedState {
             run(command)
         };
         // After these two the caller tries again, and that attempt must run.
-        if !matches!(reply.status(), CommandStatus::Overloaded | CommandStatus::Unavailable) {
+        let is_final =
+            !matches!(reply.status(), CommandStatus::Overloaded | CommandStatus::Unavailable);
+        if is_final && leaves_mark(marked, context.position.get(), context.format.into()) {
             let mut numbers = numbers_of(&reply);
             if command.claim().is_some() {
                 numbers[0] = marked.called_at_ms;
@@ -64,6 +131,9 @@ impl ReplicatedState {
     ) {
         let mut marks = self.marks.write();
         if marks.get(id).is_none() {
+            if !context.has_format(FORMAT_LASTING_MARKS) {
+                marks.make_room();
+            }
             let position = context.position.get();
             marks.insert(id, Mark { position, at_ms: context.now_ms, status, numbers });
         }
@@ -179,6 +249,14 @@ impl ReplicatedState {
     }
 }
 
+/// False for a command whose later attempts can remove only what this one removes.
+fn leaves_mark(marked: &MarkedCommand, position: u64, format: u32) -> bool {
+    let Command::Ack(ack) = &*marked.command else { return true };
+    let has_only_earlier_seqs =
+        ack.up_to_seq < position && ack.seqs.iter().all(|seq| *seq < position);
+    !has_only_earlier_seqs || marked.answer.is_some() || format < FORMAT_LASTING_MARKS
+}
+
 /// What a mark keeps of a reply, besides its status.
 fn numbers_of(reply: &Reply) -> [u64; 2] {
     match reply {
@@ -192,3 +270,6 @@ fn numbers_of(reply: &Reply) -> [u64; 2] {
         _ => [0, 0],
     }
 }
+
+#[cfg(test)]
+mod tests;
