@@ -29,9 +29,9 @@ pub use crate::{
     state::{
         AccessMarks, AccessStatus, ActiveMove, ApiKeyInfo, ClusterInfo, CompactUserPresence,
         DeviceSessions, GatewayInfo, HandOver, HandOverPhase, LoginStatus, MailboxHistory,
-        MetaState, NodeInfo, NodeRole, Placement, PublishedKeyStatus, RevokedSessions,
-        SenderAccess, SessionRecord, ShardSplit, StoredReport, UserPresence, ValueDraft, ValuePage,
-        ValueSubscription, parse_integer,
+        MemoryGauge, MemoryLevel, MemoryLevels, MetaState, NodeInfo, NodeRole, Placement,
+        PublishedKeyStatus, RevokedSessions, SenderAccess, SessionRecord, ShardSplit, StateMemory,
+        StoredReport, UserPresence, ValueDraft, ValuePage, ValueSubscription, parse_integer,
     },
     storage::{
         backup, checkpoint::CheckpointMeta, hold_data_dir, owner, scrub, sections::SectionError,

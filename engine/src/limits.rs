@@ -82,6 +82,9 @@ pub const UNLINKED_DEVICE_IDLE_MS: u64 = 60 * 60 * 1000;
 pub const DEVICE_IDLE_MS: u64 = 60 * DAY_MS;
 /// Maximum time to live of a message, which is also the default: 30 days.
 pub const TTL_MS_MAX: u64 = 30 * DAY_MS;
+/// For how long after its last session a primary device counts as used, rounded up to a whole day. A
+/// device that stays away longer misses messages anyway. Changing this value requires a new format.
+pub const PRIMARY_LOGIN_LIFE_MS: u64 = TTL_MS_MAX;
 /// How long a repeated message id is recognised, in log time: 10 minutes.
 pub const DEDUP_HORIZON_MS: u64 = 10 * 60 * 1000;
 /// Maximum number of message ids in a shard's dedup window.
@@ -119,9 +122,8 @@ pub(crate) const EXPIRED_REVOCATIONS_PER_ENTRY: usize = 256;
 /// For how long a group remembers that a call has taken effect. Callers are promised ten minutes, and
 /// log time can run a little fast. Changing this value requires a new format.
 pub const MARK_LIFE_MS: u64 = 11 * 60 * 1000;
-/// Maximum number of marks of a group, at about 100 bytes each. Beyond it the oldest mark goes early,
-/// because a refusal would hold bulk changes to 1,600 a second. Changing this number requires a new
-/// format.
+/// Maximum number of marks of the meta group, and of a shard before format 11. Beyond it the oldest mark
+/// goes early. Changing this number requires a new format.
 pub const MARKS_MAX: usize = 1 << 20;
 
 // Changing any limit of this group requires a new format.
@@ -203,20 +205,30 @@ pub(crate) const URGENT_HOLES_DIVISOR: u64 = 32;
 pub(crate) const HOLE_BYTES_MIN: u64 = 4 << 20;
 /// Beyond [`HOLE_BYTES_MIN`], spare blocks take at most this part of the values' memory.
 pub(crate) const SPARE_BLOCKS_DIVISOR: u64 = 2;
-/// Default limit for the memory of all values, if the system does not say how much memory it has.
+/// Default limit for all that is stored in memory, if the system does not say how much memory it has.
 pub const VALUE_MEMORY_BYTES_MAX: u64 = 4 << 30;
 /// The memory that the default limit leaves to the buffers and caches of a busy process.
 pub(crate) const MEMORY_RESERVE_BYTES: u64 = 128 << 20;
 /// The default limit is this part of the other memory. The rest is for holes, checkpoints, snapshots
 /// and connections.
-pub const MEMORY_FOR_VALUES_PERCENT: u64 = 66;
-/// Values stop growing while a process uses more of its memory.
+pub const MEMORY_FOR_STATE_PERCENT: u64 = 66;
+/// The state stops growing while a process uses more of its memory.
 pub const MEMORY_FULL_PERCENT: u64 = 90;
-/// Values that take less than this part of the memory are not the cause of a shortage.
-pub const MEMORY_VALUES_MIN_DIVISOR: u64 = 8;
+/// A state that takes less than this part of the memory is not the cause of a shortage.
+pub const MEMORY_STATE_MIN_DIVISOR: u64 = 8;
+/// Receipts, returning logins, blocks, revocations and erasures may exceed the limit by this part.
+pub(crate) const RESERVE_DIVISOR: u64 = 8;
+/// Replaces [`RESERVE_DIVISOR`] for a state that is far beyond its limit, or whose process is full.
+pub(crate) const SMALL_RESERVE_DIVISOR: u64 = 32;
+/// This part of the limit, at the end of the reserve, is only for blocks, revocations and erasures.
+pub(crate) const LAST_RESERVE_DIVISOR: u64 = 64;
+/// The budget of the marks of calls is this part of the limit.
+pub(crate) const MARKS_DIVISOR: u64 = 4;
 const _: () = assert!(
-    MEMORY_FOR_VALUES_PERCENT + MEMORY_FOR_VALUES_PERCENT / HOLES_DIVISOR < MEMORY_FULL_PERCENT
+    MEMORY_FOR_STATE_PERCENT + MEMORY_FOR_STATE_PERCENT / HOLES_DIVISOR < MEMORY_FULL_PERCENT
 );
+const _: () = assert!(RESERVE_DIVISOR < SMALL_RESERVE_DIVISOR);
+const _: () = assert!(SMALL_RESERVE_DIVISOR < LAST_RESERVE_DIVISOR);
 const _: () = assert!(SPARE_BLOCKS_DIVISOR < HOLES_DIVISOR);
 /// Maximum number of values that a scan collects at once.
 pub const VALUE_PAGE_MAX: usize = 1_024;

@@ -33,6 +33,7 @@ mod formats;
 mod json;
 mod maintenance;
 mod memory;
+mod memory_limit;
 mod open;
 mod process;
 mod scope;
@@ -270,21 +271,25 @@ impl Store {
         self.values().delete(key)
     }
 
-    /// Sets how much memory all values may take, until the store is closed.
+    /// Sets how much memory all values may take, until the store is closed. A limit above the default
+    /// also raises the limit for all that is stored.
     pub fn set_value_memory_limit(&self, bytes: u64) {
         if !self.is_forked() {
-            self.upkeep.memory_limit.set(bytes);
+            self.committer.memory_limit.configure(bytes, self.shard.memory());
         }
     }
 
     /// How much memory all values may take, in bytes.
     ///
-    /// The default is two thirds of the memory beyond 128 MiB that the machine or the container has.
-    /// It follows a container that is resized. It is lower if the whole process would otherwise take more
-    /// than 90 % of that memory. Outside of Linux it is 4 GiB.
+    /// By default, that is what messages, users and devices leave of the limit for all that is stored: two
+    /// thirds of the memory beyond 128 MiB that the machine or the container has. The limit follows a
+    /// container that is resized. It is lower if the whole process would otherwise take more than 90 % of
+    /// that memory. Outside of Linux it is 4 GiB.
     #[must_use]
     pub fn value_memory_limit(&self) -> u64 {
-        self.upkeep.memory_limit.bytes()
+        let limit = &self.committer.memory_limit;
+        let configured_bytes = if self.is_forked() { None } else { limit.configured_bytes() };
+        configured_bytes.unwrap_or_else(|| limit.value_bytes_max())
     }
 
     /// The number of values and the memory that they take.
@@ -386,7 +391,7 @@ impl Store {
         if self.committer.mode == CommitMode::ReadOnly {
             return Err(ValueError::ReadOnly);
         }
-        let bytes_max = self.value_memory_limit();
+        let bytes_max = self.committer.memory_limit.value_bytes_max();
         for write in command.value_writes_mut() {
             write.memory_bytes_max = bytes_max;
         }
@@ -399,6 +404,9 @@ impl Store {
 
     fn commit(&self, commands: Vec<Command>) -> Result<Vec<Reply>, StoreError> {
         self.check_writable()?;
+        if !self.committer.has_memory_for(&commands) {
+            return Err(StoreError::Refused { status: CommandStatus::Overloaded });
+        }
         self.committer.commit(commands)
     }
 }

@@ -6,8 +6,8 @@ use std::{
 };
 
 use crate::limits::{
-    HOLE_BYTES_MIN, HOLES_DIVISOR, MEMORY_FOR_VALUES_PERCENT, MEMORY_FULL_PERCENT,
-    MEMORY_RESERVE_BYTES, MEMORY_VALUES_MIN_DIVISOR, URGENT_HOLES_DIVISOR,
+    HOLE_BYTES_MIN, HOLES_DIVISOR, MEMORY_FOR_STATE_PERCENT, MEMORY_FULL_PERCENT,
+    MEMORY_RESERVE_BYTES, MEMORY_STATE_MIN_DIVISOR, URGENT_HOLES_DIVISOR,
 };
 
 /// The memory of this process at one moment. Nodes and embedded stores draw the same conclusions.
@@ -18,7 +18,9 @@ pub struct MemorySample {
     pub machine_bytes: Option<u64>,
     /// See [`MachineMemory::resident_bytes`]. 0 if the system does not say it.
     pub resident_bytes: u64,
-    /// The memory that the values count for.
+    /// The memory that all stored data counts for.
+    pub state_bytes: u64,
+    /// The part of `state_bytes` that values take.
     pub value_bytes: u64,
 }
 
@@ -36,19 +38,19 @@ impl MemorySample {
         self.exceeds(0, MEMORY_FULL_PERCENT)
     }
 
-    /// What the values may take until the memory is almost full. A process whose memory is taken by other
-    /// things still gets room for some values.
-    pub(crate) fn room_for_values(self) -> Option<u64> {
+    /// What the state may take until the memory is almost full. A process whose memory is taken by other
+    /// things still gets room for some data.
+    pub(crate) fn room_for_state(self) -> Option<u64> {
         let total = self.machine_bytes?;
-        let usable_bytes = total / 100 * MEMORY_FULL_PERCENT + self.value_bytes;
+        let usable_bytes = total / 100 * MEMORY_FULL_PERCENT + self.state_bytes;
         let room_bytes = usable_bytes.saturating_sub(self.resident_bytes);
-        Some(room_bytes.max(total / MEMORY_VALUES_MIN_DIVISOR))
+        Some(room_bytes.max(total / MEMORY_STATE_MIN_DIVISOR))
     }
 
-    /// True if the values must not grow.
+    /// True if the state must not grow, whatever its limit is.
     #[must_use]
     pub fn is_exhausted(self) -> bool {
-        self.room_for_values().is_some_and(|room_bytes| self.value_bytes > room_bytes)
+        self.room_for_state().is_some_and(|room_bytes| self.state_bytes > room_bytes)
     }
 
     /// `hole_bytes` is the sum of [`Shard::value_hole_bytes`](crate::shard::Shard::value_hole_bytes).
@@ -105,18 +107,18 @@ impl MachineMemory {
         find_kib(&read(&self.proc_dir, "self/status"), "RssAnon:")
     }
 
-    /// Measures the process, whose values take `value_bytes`.
+    /// Measures the process, whose state takes `state_bytes`, of which values take `value_bytes`.
     #[must_use]
-    pub fn sample(&self, value_bytes: u64) -> MemorySample {
+    pub fn sample(&self, state_bytes: u64, value_bytes: u64) -> MemorySample {
         let resident_bytes = self.resident_bytes().unwrap_or(0);
-        MemorySample { machine_bytes: self.total_bytes(), resident_bytes, value_bytes }
+        MemorySample { machine_bytes: self.total_bytes(), resident_bytes, state_bytes, value_bytes }
     }
 
-    /// The part of `total_bytes` that values may take by default.
+    /// The part of `total_bytes` that all stored data may take by default.
     #[must_use]
-    pub fn share_for_values(total_bytes: u64) -> u64 {
+    pub fn share_for_state(total_bytes: u64) -> u64 {
         let reserve_bytes = MEMORY_RESERVE_BYTES.min(total_bytes / 2);
-        (total_bytes - reserve_bytes) / 100 * MEMORY_FOR_VALUES_PERCENT
+        (total_bytes - reserve_bytes) / 100 * MEMORY_FOR_STATE_PERCENT
     }
 }
 
@@ -222,12 +224,14 @@ mod tests {
         MemorySample {
             machine_bytes: Some(1_000 << 20),
             resident_bytes: resident_mib << 20,
+            state_bytes: value_mib << 20,
             value_bytes: value_mib << 20,
         }
     }
 
     #[test]
-    fn only_a_process_that_is_full_of_values_stops_their_growth() {
+    fn only_a_process_that_is_full_of_its_state_stops_its_growth() {
+        assert!(MemorySample { value_bytes: 0, ..sample(910, 500) }.is_exhausted());
         assert!(!sample(890, 500).is_exhausted());
         assert!(sample(910, 500).is_exhausted());
         assert!(!sample(910, 10).is_exhausted());

@@ -14,6 +14,7 @@ mod queued_call;
 
 use std::{
     collections::VecDeque,
+    path::Path,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering},
@@ -37,7 +38,8 @@ use super::{
     CommitMode, GROUP, StoreError,
     checkpointer::StoreCheckpointer,
     formats::needed_format,
-    memory::{CONNECTION_BYTES, MemoryWatch, estimate_state_bytes},
+    memory::{CONNECTION_BYTES, MemoryWatch},
+    memory_limit::StoreMemoryLimit,
     process::OwnerProcess,
     session_listeners::SessionListeners,
     time::StoreTime,
@@ -46,6 +48,7 @@ use crate::{
     command::{Command, CommandStatus, EntryBuilder, Reply, RequireFormat, ValueOperation},
     format::{FORMAT_OLDEST, FORMAT_OLDEST_SERVED},
     log::{AppendError, EntryPayload, Log, Record},
+    os::MachineMemory,
     shard::Shard,
     time::Clock,
 };
@@ -83,6 +86,7 @@ pub(super) struct Committer {
     on_queued: Option<SyncSender<()>>,
     /// Set when it is unknown whether an entry is durable. No call is accepted after that.
     is_closed: AtomicBool,
+    pub(super) memory_limit: StoreMemoryLimit,
     /// The last field, so that it is dropped after the log and the shard.
     pub(super) memory: MemoryWatch,
 }
@@ -115,6 +119,10 @@ impl Committer {
             checkpointer,
             log,
             time: StoreTime::new(clock, shard.clone()),
+            memory_limit: StoreMemoryLimit::new(
+                MachineMemory::find(Path::new("/")),
+                shard.memory(),
+            ),
             shard,
             listeners: Arc::default(),
             queue: SegQueue::new(),
@@ -386,8 +394,8 @@ impl Committer {
                 }
             }
         }
-        // A burst can end between two rounds of the upkeep.
-        if self.is_check_due() {
+        // A burst can begin and end between two rounds of the upkeep.
+        if self.is_check_due() || !self.memory_limit.is_ample() {
             self.note_memory_use();
         }
         own_result
@@ -396,7 +404,15 @@ impl Committer {
     pub(super) fn note_memory_use(&self) {
         let connection_bytes = self.listeners.count_connections() as u64 * CONNECTION_BYTES;
         let log_bytes = self.log.memory_bytes(GROUP);
-        self.memory.note_use(estimate_state_bytes(&self.shard) + connection_bytes + log_bytes);
+        let stored = self.shard.memory();
+        self.memory_limit.follow_state(stored);
+        self.memory.note_use(stored.total() + connection_bytes + log_bytes);
+    }
+
+    /// False if the memory limit refuses one of the commands.
+    #[inline]
+    pub(super) fn has_memory_for(&self, commands: &[Command]) -> bool {
+        self.memory_limit.admits(&self.shard, commands)
     }
 
     /// How long a commit waits for the disk.

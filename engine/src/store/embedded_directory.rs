@@ -59,6 +59,8 @@ use crate::{
     time::Clock,
 };
 
+const MEMORY_FULL_MESSAGE: &str = "its memory is full until waiting messages have been read";
+
 const INCARNATION: u64 = 1;
 
 /// Whether a call may make its thread wait.
@@ -151,6 +153,11 @@ impl EmbeddedDirectory {
         let submitted = self.with_committer(|committer| {
             if committer.mode == CommitMode::ReadOnly {
                 return Err(DirectoryError::ReadOnly);
+            }
+            if !committer.has_memory_for(&commands) {
+                return Err(DirectoryError::Unavailable {
+                    message: MEMORY_FULL_MESSAGE.to_owned(),
+                });
             }
             let count = commands.len();
             let result = match style {

@@ -60,9 +60,9 @@ impl From<WrongDirectory> for StoreOpenError {
 /// Why a call on a store has failed.
 #[derive(Debug, Error)]
 pub enum StoreError {
-    /// The command was refused and nothing has changed. With [`CommandStatus::Overloaded`], the log
-    /// may need a new file while the process has no free file descriptor: try again later. A read-only
-    /// store refuses each change as [`CommandStatus::Invalid`].
+    /// The command was refused and nothing has changed. With [`CommandStatus::Overloaded`], the memory is
+    /// full, or the log may need a new file while the process has no free file descriptor: try again later.
+    /// A read-only store refuses each change as [`CommandStatus::Invalid`].
     #[error("the store refused the command: {status:?}{}", explain_refusal(*.status))]
     Refused {
         /// The reason.
@@ -103,6 +103,9 @@ impl StoreError {
 
 /// [`StoreError::Refused`] is released and has only a status, so this names each possible cause.
 fn explain_refusal(status: CommandStatus) -> String {
+    if status == CommandStatus::Overloaded {
+        return ". It lacks memory, disk space or file descriptors: try again later".to_owned();
+    }
     if status != CommandStatus::Invalid {
         return String::new();
     }

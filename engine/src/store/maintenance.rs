@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use bytes::Bytes;
 
-use super::{Store, StoreError, memory::estimate_state_bytes, refused_error};
+use super::{Store, StoreError, refused_error};
 use crate::{
     command::{Command, CommandStatus, Erase, EraseReply, Reply, Unregister},
     fs::{OpenMode, is_file_reused},
@@ -25,7 +25,7 @@ pub struct StoreUsage {
     pub users: u64,
     /// The messages in all mailboxes. An expired message counts until its memory is freed.
     pub messages: u64,
-    /// An estimate of the memory that values, users, messages and remembered message ids take.
+    /// The memory that all stored data counts against its limit.
     pub memory_bytes: u64,
     /// The size of the store's files.
     pub disk_bytes: u64,
@@ -48,7 +48,7 @@ impl Store {
         }
         let keys = self.value_stats().values;
         let ShardStats { users, messages, .. } = self.stats();
-        let memory_bytes = estimate_state_bytes(&self.shard);
+        let memory_bytes = self.shard.memory().total();
         Ok(StoreUsage { keys, users, messages, memory_bytes, disk_bytes })
     }
 

@@ -1,4 +1,4 @@
-//! Estimates the memory of an embedded store, and [trims](crate::os::memory_trim) once much of it is free.
+//! Follows the memory of an embedded store, and [trims](crate::os::memory_trim) once much of it is free.
 //!
 //! Rejected alternatives:
 //! - Count the freed bytes. A busy queue frees much and reuses it at once, so it would always trim.
@@ -8,27 +8,14 @@ use std::mem;
 
 use parking_lot::Mutex;
 
-use crate::{os::memory_trim::request_trim, shard::Shard};
+use crate::os::memory_trim::request_trim;
 
-// The first three are measured by the benchmark `mailbox-memory`.
-const USER_BYTES: u64 = 86;
-const MESSAGE_BYTES: u64 = 54;
-const MESSAGE_ID_BYTES: u64 = 40;
 pub(super) const CONNECTION_BYTES: u64 = 512;
 
 /// Less free memory is not worth a trim.
 const TRIMMED_BYTES_MIN: u64 = 32 << 20;
 /// Memory counts as free once it was not needed for a *period* of this many rounds of the upkeep.
 const PERIOD_ROUNDS: u32 = 3;
-
-/// The memory of values, users, waiting messages and remembered message ids.
-pub(super) fn estimate_state_bytes(shard: &Shard) -> u64 {
-    let stats = shard.stats();
-    shard.value_stats().memory_bytes
-        + stats.users * USER_BYTES
-        + stats.messages * MESSAGE_BYTES
-        + stats.dedup_ids * MESSAGE_ID_BYTES
-}
 
 /// Follows the memory of a store. Drop it after the store's data, because it then trims a last time.
 #[derive(Default)]

@@ -3,10 +3,7 @@
 
 use std::{
     path::{Path, PathBuf},
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::Arc,
     time::Duration,
 };
 
@@ -22,11 +19,8 @@ use super::{
 use crate::{
     budget::{Urgency, exclude_wait, is_job_yielding, pause_if_due},
     fs::Files,
-    limits::{
-        FREQUENT_WRITE_INTERVAL, HOLE_BYTES_MIN, UPKEEP_INTERVAL, VALUE_MEMORY_BYTES_MAX,
-        WATCH_EXPIRY_INTERVAL,
-    },
-    os::{MachineMemory, MemorySample, monotonic_time},
+    limits::{FREQUENT_WRITE_INTERVAL, HOLE_BYTES_MIN, UPKEEP_INTERVAL, WATCH_EXPIRY_INTERVAL},
+    os::{MemorySample, monotonic_time},
     shard::{CheckpointError, CompactionSchedule, Shard},
     time::Clock,
 };
@@ -35,7 +29,6 @@ pub(super) struct StoreUpkeep {
     shard: Arc<Shard>,
     committer: Arc<Committer>,
     pub(super) file_watch: FileWatch,
-    pub(super) memory_limit: ValueMemoryLimit,
     /// Held during a round and during a compaction.
     schedule: Mutex<CompactionSchedule>,
     files: Arc<dyn Files>,
@@ -51,15 +44,12 @@ impl StoreUpkeep {
         options: &Options,
     ) -> Self {
         let schedule = CompactionSchedule::new(options.clock.clone(), options.checkpoint_bytes);
-        let machine = MachineMemory::find(Path::new("/"));
-        let memory_limit = ValueMemoryLimit::new(machine, shard.value_stats().memory_bytes);
         let file_watch =
             FileWatch::new(committer.log.clone(), shard.clone(), committer.mode, dir, options);
         Self {
             shard,
             committer,
             file_watch,
-            memory_limit,
             schedule: Mutex::new(schedule),
             files: options.files.clone(),
             dir: dir.to_owned(),
@@ -77,6 +67,7 @@ impl StoreUpkeep {
         self.check_surroundings();
         self.release_abandoned_sessions();
         self.free_expired(&is_stopping);
+        self.forget_ids_if_full();
         self.defragment_if_due(&is_stopping);
         committer.checkpointer.update_reserve();
         if schedule.is_due(&committer.log, std::slice::from_ref(&self.shard)) {
@@ -104,8 +95,15 @@ impl StoreUpkeep {
         }
     }
 
+    /// Only an entry forgets old message ids, and a full store may get none. Ignores a failed tick.
+    fn forget_ids_if_full(&self) {
+        if !self.committer.memory_limit.is_ample() && self.shard.memory().message_ids > 0 {
+            let _ = self.committer.tick_if_room();
+        }
+    }
+
     fn sample_memory(&self) -> MemorySample {
-        self.memory_limit.follow_machine(self.shard.value_stats().memory_bytes)
+        self.committer.memory_limit.follow_machine(self.shard.memory())
     }
 
     fn defragment_if_due(&self, is_stopping: impl Fn() -> bool) {
@@ -264,50 +262,9 @@ fn is_check_due(checked_at: &mut Duration) -> bool {
     is_due
 }
 
-/// How much memory the values of an embedded store may take.
-#[derive(Debug)]
-pub(super) struct ValueMemoryLimit {
-    bytes: AtomicU64,
-    machine: MachineMemory,
-    /// True once the program has set a limit. The lock is held while `bytes` changes.
-    is_fixed: Mutex<bool>,
-}
-
-impl ValueMemoryLimit {
-    pub(super) fn new(machine: MachineMemory, value_bytes: u64) -> Self {
-        let bytes = AtomicU64::new(VALUE_MEMORY_BYTES_MAX);
-        let limit = Self { bytes, machine, is_fixed: Mutex::new(false) };
-        limit.follow_machine(value_bytes);
-        limit
-    }
-
-    #[inline]
-    pub(super) fn bytes(&self) -> u64 {
-        self.bytes.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn set(&self, bytes: u64) {
-        let mut is_fixed = self.is_fixed.lock();
-        *is_fixed = true;
-        self.bytes.store(bytes, Ordering::Relaxed);
-    }
-
-    /// Computes the default limit again, because a container can be resized, and the rest of the process
-    /// can grow.
-    fn follow_machine(&self, value_bytes: u64) -> MemorySample {
-        let sample = self.machine.sample(value_bytes);
-        let share_bytes = sample.machine_bytes.map(MachineMemory::share_for_values);
-        let is_fixed = self.is_fixed.lock();
-        if !*is_fixed && let Some(bytes) = share_bytes.min(sample.room_for_values()) {
-            self.bytes.store(bytes, Ordering::Relaxed);
-        }
-        sample
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::{cell::Cell, fs};
+    use std::cell::Cell;
 
     use super::*;
     use crate::{
@@ -366,43 +323,5 @@ mod tests {
         });
         assert!(written.get() > 1);
         assert_eq!(store.value_stats().values, written.get());
-    }
-
-    const MIB: u64 = 1 << 20;
-
-    #[test]
-    fn the_limit_follows_the_container_and_the_process_until_the_program_sets_one() {
-        let root = tempfile::tempdir().unwrap();
-        let write = |path: &str, text: &str| {
-            let path = root.path().join(path);
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, text).unwrap();
-        };
-        let resize = |mib: u64| write("sys/memory.max", &(mib * MIB).to_string());
-        let start = || ValueMemoryLimit::new(MachineMemory::find(root.path()), 0);
-        assert_eq!(start().bytes(), VALUE_MEMORY_BYTES_MAX);
-
-        write("proc/self/cgroup", "0::/");
-        write("proc/self/mountinfo", "1 1 0:1 / /sys rw - cgroup2 cgroup2 rw");
-        resize(1_128);
-        let limit = start();
-        assert_eq!(limit.bytes(), 660 * MIB);
-
-        resize(328);
-        limit.follow_machine(0);
-        assert_eq!(limit.bytes(), 132 * MIB);
-
-        resize(1_000);
-        for (resident_mib, value_mib, limit_mib) in
-            [(800, 300, 400), (950, 300, 250), (950, 0, 125)]
-        {
-            write("proc/self/status", &format!("RssAnon: {} kB", resident_mib * 1_024));
-            limit.follow_machine(value_mib * MIB);
-            assert_eq!(limit.bytes(), limit_mib * MIB);
-        }
-
-        limit.set(7);
-        limit.follow_machine(0);
-        assert_eq!(limit.bytes(), 7);
     }
 }

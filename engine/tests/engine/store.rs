@@ -56,7 +56,7 @@ fn open(files: &SimFiles, clock: &Arc<ManualClock>) -> Store {
 
 /// Runs the test `name` again in a process of its own.
 #[cfg(unix)]
-fn run_alone(name: &str, test: impl FnOnce()) {
+pub(crate) fn run_alone(name: &str, test: impl FnOnce()) {
     const IS_ALONE: &str = "SWITCHBOARD_TEST_CHILD";
     if std::env::var_os(IS_ALONE).is_some() {
         return test();

@@ -15,6 +15,7 @@
 
 mod encode;
 mod list;
+mod memory;
 mod old_revocations;
 mod shares;
 
@@ -29,6 +30,7 @@ use bytes::Bytes;
 use siphasher::sip::SipHasher13;
 use xxhash_rust::xxh3::xxh3_64;
 
+use self::memory::{AccessBytes, debt_bytes, recipient_bytes, report_bytes};
 use super::user_map::UserMap;
 use crate::{
     command::{AccessCommand, AccessMark, BudgetCharge, CommandStatus, ShardRange},
@@ -53,6 +55,8 @@ pub(crate) struct AccessTable {
     reports: Arc<ReportsByKey>,
     /// For each millisecond with discarded messages, the first of their seqs and the log time.
     discard_times: Arc<VecDeque<(u64, u64)>>,
+    /// The memory of the buckets and the reports.
+    bytes: AccessBytes,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -93,6 +97,7 @@ impl AccessTable {
             return;
         }
         let bucket = Arc::make_mut(bucket);
+        self.bytes -= bucket.count_debts_and_ledgers();
         bucket.forget_paid_debts(now_ms);
         bucket.ledgers.retain(|name, ledgers| {
             users.read(name, |user| {
@@ -100,6 +105,7 @@ impl AccessTable {
             });
             !ledgers.is_empty()
         });
+        self.bytes += bucket.count_debts_and_ledgers();
     }
 
     pub(in crate::state) fn is_unused(&self) -> bool {
@@ -122,6 +128,7 @@ impl AccessTable {
 
     pub(in crate::state) fn trim_bucket(&mut self, index: usize, own: ShardRange) {
         let Some(bucket) = self.buckets.get_mut(index) else { return };
+        self.bytes -= bucket.count_bytes();
         let AccessBucket { lists, recipients, paid_at_ns, ledgers, old_revocations } =
             Arc::make_mut(bucket);
         lists.retain(|user, _| own.contains(user));
@@ -129,14 +136,19 @@ impl AccessTable {
         paid_at_ns.retain(|user, _| own.contains(user));
         ledgers.retain(|user, _| own.contains(user));
         old_revocations.trim(own);
+        self.bytes += bucket.count_bytes();
     }
 
     pub(in crate::state) fn trim_reports(&mut self, own: ShardRange) {
+        self.bytes.lists -= self.count_report_bytes();
         Arc::make_mut(&mut self.reports).retain(|(reporter, _), _| own.contains(reporter));
+        self.bytes.lists += self.count_report_bytes();
     }
 
     /// Removes the records of `user`. The user's reports stay, because they belong to the back end.
     pub(in crate::state) fn erase(&mut self, user: &[u8]) {
+        let freed = self.bucket(user).map(|bucket| bucket.count_user_bytes(user));
+        self.bytes -= freed.unwrap_or_default();
         let AccessBucket { lists, recipients, paid_at_ns, ledgers, old_revocations } =
             self.bucket_mut(user);
         lists.remove(user);
@@ -219,22 +231,32 @@ impl AccessTable {
         let factor = self.list(user).map_or(1, |list| list.budget_factor.max(1));
         let bucket = self.bucket_mut(user);
         let mut new_recipients = 0;
+        let mut added_bytes = 0;
         if !charge.recipients.is_empty() {
-            let known = bucket.recipients.entry(user.into()).or_default();
+            let known = bucket.recipients.entry(user.into()).or_insert_with(|| {
+                added_bytes += recipient_bytes(user, &RecipientSet::default());
+                RecipientSet::default()
+            });
+            let bytes_before = recipient_bytes(user, known);
             for (recipient, has_written) in &charge.recipients {
                 let hash = hash_other_user(key, user, recipient);
                 new_recipients += u64::from(known.insert(hash, *has_written));
             }
+            added_bytes += recipient_bytes(user, known) - bytes_before;
         }
         let mut costs_ns = charge.costs_ns;
         let cost_ns = &mut costs_ns[NEW_RECIPIENTS_BUDGET];
         *cost_ns = cost_ns.saturating_mul(new_recipients);
         let now_ns = to_ns(now_ms);
         let latest_ns = to_ns(now_ms.saturating_add(DEBT_MS_MAX));
-        let paid_at_ns = bucket.paid_at_ns.entry(user.into()).or_default();
+        let paid_at_ns = bucket.paid_at_ns.entry(user.into()).or_insert_with(|| {
+            added_bytes += debt_bytes(user);
+            [0; BUDGETS]
+        });
         for (at_ns, cost_ns) in paid_at_ns.iter_mut().zip(costs_ns).filter(|(_, cost)| *cost > 0) {
             *at_ns = now_ns.max(*at_ns).saturating_add(cost_ns / u64::from(factor)).min(latest_ns);
         }
+        self.bytes.lists += added_bytes;
         CommandStatus::Ok
     }
 
@@ -297,12 +319,15 @@ impl AccessTable {
             return CommandStatus::MailboxFull;
         }
         let report = StoredReport { received_at_ms, content: Bytes::copy_from_slice(content) };
+        self.bytes.lists += report_bytes(&user, &report);
         Arc::make_mut(&mut self.reports).insert((user, id), report);
         CommandStatus::Ok
     }
 
     fn remove_report(&mut self, user: &Bytes, id: [u8; 16]) -> CommandStatus {
-        Arc::make_mut(&mut self.reports).remove(&(user.clone(), id));
+        if let Some(report) = Arc::make_mut(&mut self.reports).remove(&(user.clone(), id)) {
+            self.bytes.lists -= report_bytes(user, &report);
+        }
         CommandStatus::Ok
     }
 

@@ -45,6 +45,8 @@ use crate::{
 
 /// The removal of an id prefetches the slot of the id that is this many places later.
 const REMOVAL_LOOKAHEAD: u64 = 16;
+/// An id takes its entry in the queue, and two slots of the table on average.
+const ID_BYTES: usize = size_of::<DedupEntry>() + 2 * size_of::<u64>();
 
 /// Keyed hash of the sending device and the message id, and from format 4 on of the receiving user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -218,6 +220,11 @@ impl Dedup {
     /// Number of ids in the window.
     pub(crate) fn len(&self) -> u64 {
         self.window.len()
+    }
+
+    /// Forgotten ids do not count, because each new id frees more than one of them.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.len() * ID_BYTES as u64
     }
 
     /// The effective dedup horizon: `dedup_horizon_ms`, or less if `dedup_ids_max` forces ids out

@@ -9,6 +9,8 @@ use std::{collections::VecDeque, sync::Arc};
 const CHUNK_ITEMS_MAX: usize = 256;
 /// Queues of this capacity or less are not shrunk.
 const SHRINK_MIN: usize = 16;
+/// What a chunk takes beside its items, with its share of spare capacity.
+const CHUNK_BYTES: usize = 256;
 
 pub(super) trait Positioned: Clone {
     /// The position of the command that has added the item.
@@ -38,6 +40,10 @@ impl<T> Default for PositionList<T> {
 impl<T: Positioned> PositionList<T> {
     pub(super) fn len(&self) -> usize {
         self.len
+    }
+
+    pub(super) fn memory_bytes(&self) -> u64 {
+        (self.chunks.len() * CHUNK_BYTES + self.len * size_of::<T>()) as u64
     }
 
     pub(super) fn first(&self) -> Option<&T> {

@@ -28,6 +28,7 @@ use crate::{
     codec::{ByteReader, DecodeError},
     command::{ALL_DEVICES, DeviceId, ShardRange, is_valid_user},
     limits::{REVOCATION_LIFE_MS, REVOCATIONS_MAX, USER_BYTES_MAX},
+    state::memory::{allocation_bytes, tree_entry_bytes},
 };
 
 /// In an encoded position, which has only 63 bits.
@@ -77,6 +78,12 @@ impl Revocation {
 
     pub(crate) fn is_removal_of_one_device(&self) -> bool {
         self.device != ALL_DEVICES && self.cause == RevocationCause::Removal
+    }
+
+    fn memory_bytes(&self) -> u64 {
+        size_of::<Self>() as u64
+            + allocation_bytes(self.user.len())
+            + tree_entry_bytes::<DeviceEntry>()
     }
 
     fn expires_at_ms(&self) -> u64 {
@@ -157,6 +164,7 @@ pub(crate) struct Revocations {
     /// Its seed is random, so that clients cannot choose names that collide.
     hasher: RandomState,
     removals: usize,
+    memory_bytes: u64,
     /// All revocations up to this position lie in this range. It only spares a trim from visiting them
     /// again, so it need not be equal on all replicas.
     trimmed: Option<(u64, ShardRange)>,
@@ -174,6 +182,10 @@ impl Revocations {
     /// The number of revocations with the cause [`RevocationCause::Removal`].
     pub(crate) fn removal_count(&self) -> usize {
         self.removals
+    }
+
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.memory_bytes
     }
 
     pub(crate) fn snapshot(&self) -> RevocationList {
@@ -237,12 +249,14 @@ impl Revocations {
 
     fn push(&mut self, revocation: Revocation) {
         self.removals += usize::from(revocation.cause == RevocationCause::Removal);
+        self.memory_bytes += revocation.memory_bytes();
         self.by_device.insert(self.build_entry(&revocation));
         self.by_age.push(revocation);
     }
 
     fn remove(&mut self, position: u64) -> Option<Revocation> {
         let revocation = self.by_age.remove(position)?;
+        self.memory_bytes -= revocation.memory_bytes();
         self.by_device.remove(&self.build_entry(&revocation));
         self.removals -= usize::from(revocation.cause == RevocationCause::Removal);
         Some(revocation)

@@ -17,6 +17,7 @@
 //! |---|---|
 //! | `session_index` | the look-up without a lock |
 //! | `user_view`, `user_writer` | reads and changes under the lock |
+//! | `mailbox_writer` | changes a mailbox, and counts the bodies that devices share |
 //! | `hashed_name`, `record_index` | the hashes of a name; the hash table of a bucket |
 //! | `hot_record`, `cold_record` | the layout of a user |
 //! | `gateway_table` | short numbers for gateway incarnations |
@@ -46,6 +47,7 @@ mod cold_record;
 mod gateway_table;
 mod hashed_name;
 mod hot_record;
+mod mailbox_writer;
 mod mapped_words;
 mod record_index;
 mod revoked_sessions;
@@ -69,7 +71,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::{
     active_snapshots::ActiveSnapshots,
-    bucket_contents::{BucketContents, scan_records},
+    bucket_contents::{BucketContents, RecordBytes, scan_records},
     gateway_table::{OriginUse, OriginUses, SessionOrigin},
     hot_record::{HotDevice, HotRecord, RecordName},
     user_view::BucketView,
@@ -79,15 +81,23 @@ use crate::{
     command::{PRIMARY_DEVICE, Session},
     limits::{PREFETCH_COMMANDS, USER_BUCKETS},
     os::prefetch::prefetch,
-    state::SessionRecord,
+    state::{SessionRecord, StateMemory},
 };
 
 pub(crate) use active_snapshots::SnapshotCopies;
-pub(crate) use hashed_name::{HashedName, UserHashes};
+pub(crate) use hashed_name::{HashedName, UserHashes, bucket_of_fixed_hash};
+pub(crate) use mailbox_writer::MailboxWriter;
 pub use session_index::DeviceSessions;
 pub(crate) use session_index::SessionIndex;
 pub(crate) use user_view::{DeviceView, UserView};
 pub(crate) use user_writer::{DeviceWriter, UserWriter};
+
+/// What a user takes in the table of its bucket, which is between two and four fifths full.
+const INDEX_BYTES_PER_USER: u64 = 16;
+/// A checkpoint needs 16 bytes for each body that it copies. The room beyond the limit covers only half.
+const CHECKPOINT_BYTES_PER_MESSAGE: u64 = 8;
+/// The unused ends of blocks and tables add this part to the records.
+const UNUSED_SPACE_DIVISOR: u64 = 16;
 
 /// All users of a shard.
 #[derive(Debug)]
@@ -141,12 +151,30 @@ impl UserMap {
         let contents = MutexGuard::map(self.buckets[number].lock(), |contents| {
             &mut **contents.get_or_insert_with(BucketContents::new)
         });
-        LockedBucket { map: self, number, totals_before: contents.totals, contents }
+        let bytes_before = contents.record_bytes();
+        LockedBucket { map: self, number, totals_before: contents.totals, bytes_before, contents }
     }
 
     /// Totals of all users.
     pub(crate) fn totals(&self) -> UserTotals {
         self.totals.load()
+    }
+
+    /// The memory of users, keys and messages.
+    pub(crate) fn memory(&self) -> StateMemory {
+        let with_unused_space = |records: &AtomicU64| {
+            let bytes = records.load(Ordering::Relaxed);
+            bytes + bytes / UNUSED_SPACE_DIVISOR
+        };
+        let index_bytes = self.totals.users.load(Ordering::Relaxed) * INDEX_BYTES_PER_USER;
+        let messages = self.totals.messages.load(Ordering::Relaxed);
+        StateMemory {
+            users: with_unused_space(&self.totals.hot_bytes) + index_bytes,
+            keys: with_unused_space(&self.totals.cold_bytes),
+            messages: with_unused_space(&self.totals.mailbox_bytes)
+                + messages * CHECKPOINT_BYTES_PER_MESSAGE,
+            ..StateMemory::default()
+        }
     }
 
     /// For each bucket, a time before which no message and no tab expires; `u64::MAX` if the bucket has
@@ -256,6 +284,7 @@ struct LockedBucket<'a> {
     map: &'a UserMap,
     number: usize,
     totals_before: UserTotals,
+    bytes_before: RecordBytes,
     contents: MappedMutexGuard<'a, BucketContents>,
 }
 
@@ -279,6 +308,7 @@ impl Drop for LockedBucket<'_> {
         let contents = &mut *self.contents;
         contents.compact(&self.map.session_index, self.number);
         self.map.totals.replace(self.totals_before, contents.totals);
+        self.map.totals.replace_bytes(self.bytes_before, contents.record_bytes());
         if contents.totals.users == 0 {
             contents.next_expiry_ms = u64::MAX;
         }
@@ -305,28 +335,54 @@ struct SharedTotals {
     sessions: AtomicU64,
     messages: AtomicU64,
     bytes: AtomicU64,
+    repeated_messages: AtomicU64,
+    repeated_bytes: AtomicU64,
+    key_bytes: AtomicU64,
+    hot_bytes: AtomicU64,
+    cold_bytes: AtomicU64,
+    mailbox_bytes: AtomicU64,
+}
+
+#[inline]
+fn replace_part(total: &AtomicU64, old: u64, new: u64) {
+    if old != new {
+        // A negative difference wraps around. The addition wraps around as well, so the total is
+        // correct.
+        total.fetch_add(new.wrapping_sub(old), Ordering::Relaxed);
+    }
 }
 
 impl SharedTotals {
     /// Adjusts the totals after one bucket's totals have changed from `old` to `new`.
     fn replace(&self, old: UserTotals, new: UserTotals) {
-        let replace = |total: &AtomicU64, old: u64, new: u64| {
-            if old != new {
-                // A negative difference wraps around. The addition wraps around as well, so the
-                // total is correct.
-                total.fetch_add(new.wrapping_sub(old), Ordering::Relaxed);
-            }
-        };
-        replace(&self.users, old.users, new.users);
-        replace(&self.sessions, old.sessions, new.sessions);
-        replace(&self.messages, old.mailboxes.messages, new.mailboxes.messages);
-        replace(&self.bytes, old.mailboxes.bytes, new.mailboxes.bytes);
+        replace_part(&self.users, old.users, new.users);
+        replace_part(&self.sessions, old.sessions, new.sessions);
+        replace_part(&self.messages, old.mailboxes.messages, new.mailboxes.messages);
+        replace_part(&self.bytes, old.mailboxes.bytes, new.mailboxes.bytes);
+        replace_part(&self.repeated_messages, old.repeated.messages, new.repeated.messages);
+        replace_part(&self.repeated_bytes, old.repeated.bytes, new.repeated.bytes);
+        replace_part(&self.key_bytes, old.key_bytes, new.key_bytes);
+    }
+
+    fn replace_bytes(&self, old: RecordBytes, new: RecordBytes) {
+        replace_part(&self.hot_bytes, old.hot, new.hot);
+        replace_part(&self.cold_bytes, old.cold, new.cold);
+        replace_part(&self.mailbox_bytes, old.mailboxes, new.mailboxes);
     }
 
     fn load(&self) -> UserTotals {
         let load = |total: &AtomicU64| total.load(Ordering::Relaxed);
         let mailboxes = MailboxUsage { messages: load(&self.messages), bytes: load(&self.bytes) };
-        UserTotals { users: load(&self.users), sessions: load(&self.sessions), mailboxes }
+        UserTotals {
+            users: load(&self.users),
+            sessions: load(&self.sessions),
+            repeated: MailboxUsage {
+                messages: load(&self.repeated_messages),
+                bytes: load(&self.repeated_bytes),
+            },
+            key_bytes: load(&self.key_bytes),
+            mailboxes,
+        }
     }
 }
 

@@ -113,7 +113,7 @@ pub enum DirectoryError {
     /// The cluster would refuse the call again, for example because of the caller's role.
     #[error("the cluster has refused the call ({reason}): {message}")]
     Rejected { reason: String, message: String },
-    /// The store is overloaded, or has no majority. The call may have taken effect.
+    /// The store is overloaded, its memory is full, or it has no majority. The call may have taken effect.
     #[error("the store is unavailable, try again later: {message}")]
     Unavailable { message: String },
     /// The disk of an embedded store is full or has failed.

@@ -65,7 +65,10 @@ fn after_a_hand_over_each_user_is_whole_in_exactly_one_group() {
         driver.continue_after(&half);
         while driver.propose_one(&[&half], Command::HandOver(HandOverCommand::Trim(id))) == OK {
             half.shard.checkpoint().unwrap();
+            let trimmed = half.shard.memory();
             half = half.reopen_after_power_cut();
+            let loaded = half.shard.memory();
+            assert_eq!([trimmed.messages, trimmed.lists], [loaded.messages, loaded.lists]);
         }
         let range = ShardRange::new(shard, 2).unwrap();
         let stats = half.shard.stats();

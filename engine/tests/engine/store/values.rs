@@ -175,7 +175,7 @@ fn versions_rise_in_any_order_of_restored_backups() {
 fn the_default_memory_limit_is_that_of_a_node() {
     let (store, _) = start();
     let total_bytes = MachineMemory::find("/".as_ref()).total_bytes();
-    let default = total_bytes.map_or(4 << 30, MachineMemory::share_for_values);
+    let default = total_bytes.map_or(4 << 30, MachineMemory::share_for_state);
     assert_eq!(store.value_memory_limit(), default);
     store.set_value_memory_limit(7);
     store.step_upkeep();

@@ -4,10 +4,11 @@ use std::{ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 
-use super::{AccessTable, ByUser};
+use super::{AccessTable, ByUser, memory::debt_bytes};
 use crate::{
     command::{AccessChange, AccessMark, AccessPolicy, CommandStatus},
     limits::BUDGETS,
+    state::memory::{allocation_bytes, tree_bytes},
 };
 
 const MARKS: [AccessMark; 4] =
@@ -63,6 +64,8 @@ pub(super) struct AccessList {
     pub(super) entries: ByUser<AccessMarks>,
     /// The number of users with each of [`MARKS`].
     counts: [u32; MARKS.len()],
+    /// The memory of the names in `entries`.
+    name_bytes: u64,
 }
 
 impl AccessList {
@@ -75,10 +78,21 @@ impl AccessList {
             AccessMarks(0) => self.entries.remove(user),
             marks => self.entries.insert(user.into(), marks),
         };
+        if marks.0 != 0 {
+            self.name_bytes += allocation_bytes(user.len());
+        }
+        if old.is_some() {
+            self.name_bytes -= allocation_bytes(user.len());
+        }
         for (count, mark) in self.counts.iter_mut().zip(MARKS) {
             *count += u32::from(marks.has(mark));
             *count -= u32::from(old.unwrap_or_default().has(mark));
         }
+    }
+
+    pub(super) fn memory_bytes(&self) -> u64 {
+        let entry_bytes = tree_bytes::<(Box<[u8]>, AccessMarks)>(self.entries.len());
+        allocation_bytes(size_of::<Self>()) + entry_bytes + self.name_bytes
     }
 
     fn apply(&mut self, change: &AccessChange, position: u64) -> CommandStatus {
@@ -122,15 +136,19 @@ impl AccessTable {
         position: u64,
     ) -> CommandStatus {
         let bucket = self.bucket_mut(user);
+        let mut freed_bytes = bucket.count_list_bytes(user);
         let list = Arc::make_mut(bucket.lists.entry(user.into()).or_default());
         let status = list.apply(change, position);
         if list.entries.is_empty() && list.policy == AccessPolicy::Unset && list.budget_factor <= 1
         {
             bucket.lists.remove(user);
         }
-        if status == CommandStatus::Ok && change.budget_factor > 0 {
-            bucket.paid_at_ns.remove(user);
+        let forgives_debts = status == CommandStatus::Ok && change.budget_factor > 0;
+        if forgives_debts && bucket.paid_at_ns.remove(user).is_some() {
+            freed_bytes += debt_bytes(user);
         }
+        let added_bytes = bucket.count_list_bytes(user);
+        self.bytes.lists = self.bytes.lists + added_bytes - freed_bytes;
         status
     }
 

@@ -13,6 +13,8 @@ use crate::{
 };
 
 const ENCODED_BYTES: usize = 2 + 8;
+/// What a user takes in the tree, beside the name and the revocations.
+const USER_OVERHEAD_BYTES: usize = 8;
 /// In an encoded date, which has only 63 bits.
 const COVERS_USER_TOKENS: u64 = 1 << 63;
 
@@ -59,6 +61,10 @@ fn read_revocations(encoded: &[u8]) -> impl Iterator<Item = OldRevocation> {
     })
 }
 
+fn field_bytes(user: &[u8], encoded: &[u8]) -> u64 {
+    (USER_OVERHEAD_BYTES + user.len() + encoded.len()) as u64
+}
+
 /// The encoded revocations of each user of a bucket: at most one for each sort key, ascending.
 #[derive(Clone, Default)]
 pub(super) struct OldRevocations(FieldTree);
@@ -72,6 +78,14 @@ impl std::fmt::Debug for OldRevocations {
 impl OldRevocations {
     fn of_user(&self, user: &[u8]) -> impl Iterator<Item = OldRevocation> {
         read_revocations(self.0.get(user).unwrap_or_default())
+    }
+
+    pub(super) fn count_user_bytes(&self, user: &[u8]) -> u64 {
+        self.0.get(user).map_or(0, |encoded| field_bytes(user, encoded))
+    }
+
+    pub(super) fn count_bytes(&self) -> u64 {
+        self.0.iter_from(0).map(|(user, encoded)| field_bytes(user, encoded)).sum()
     }
 
     fn covers(&self, device: &DeviceId, issued_at_ms: u64) -> bool {
@@ -147,7 +161,11 @@ impl AccessTable {
     ) {
         let date_ms = date_ms.min(COVERS_USER_TOKENS - 1);
         let new = OldRevocation { device: device.device, date_ms, covers_user_tokens };
-        self.bucket_mut(&device.user).old_revocations.add(&device.user, new);
+        let revocations = &mut self.bucket_mut(&device.user).old_revocations;
+        let freed_bytes = revocations.count_user_bytes(&device.user);
+        revocations.add(&device.user, new);
+        let added_bytes = revocations.count_user_bytes(&device.user);
+        self.bytes.lists = self.bytes.lists + added_bytes - freed_bytes;
     }
 
     /// True if an old revocation covers a token that was issued at the Unix time `issued_at_ms`.

@@ -21,13 +21,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::RwLock;
 
-use super::{AccessTable, hash_other_user};
+use super::{AccessTable, hash_other_user, memory::ledger_bytes};
 use crate::{
     command::{Enqueue, MessageKind},
     state::{
         ApplyContext,
+        memory::tree_bytes,
         messaging::{
             position_list::{PositionList, Positioned},
+            user_map::MailboxWriter,
             users::{Mailbox, MailboxUsage},
         },
     },
@@ -72,6 +74,13 @@ pub(super) struct SenderLedger {
 impl SenderLedger {
     pub(super) fn len(&self) -> usize {
         self.entries.len()
+    }
+
+    pub(super) fn memory_bytes(&self) -> u64 {
+        let sorted_seqs = self.seqs_by_sender.as_ref().map_or(0, BTreeSet::len);
+        self.entries.memory_bytes()
+            + tree_bytes::<(u32, MailboxUsage)>(self.by_sender.len())
+            + tree_bytes::<(u32, u64)>(sorted_seqs)
     }
 
     pub(super) fn last_seq(&self) -> u64 {
@@ -128,7 +137,7 @@ impl SenderLedger {
     }
 
     /// `kind` is the kind of the messages in this ledger.
-    fn forget_removed_messages(&mut self, mailbox: &mut Mailbox, kind: MessageKind) {
+    fn forget_removed_messages(&mut self, mailbox: &mut MailboxWriter<'_>, kind: MessageKind) {
         for changed in mailbox.take_changed_seqs(kind) {
             let after_seq = changed.start().saturating_sub(1);
             let mut waiting = mailbox.messages_after(after_seq).map(|it| it.seq()).peekable();
@@ -165,6 +174,33 @@ impl SenderLedger {
         // With a very low limit, one large message would fit into no share.
         used.messages == 0 || (fits(|it| it.messages) && fits(|it| it.bytes))
     }
+
+    /// See [`reserve_share`].
+    fn reserve(
+        &mut self,
+        entry: LedgerEntry,
+        mailbox: &mut MailboxWriter<'_>,
+        kind: MessageKind,
+        limit: MailboxUsage,
+        drops_oldest: bool,
+    ) -> (bool, u32) {
+        if !self.has_room(entry, mailbox.usage_of(kind), limit) || self.len() > 2 * mailbox.len() {
+            self.forget_removed_messages(mailbox, kind);
+        }
+        let mut dropped = 0;
+        while !self.has_room(entry, mailbox.usage_of(kind), limit) {
+            if !drops_oldest {
+                return (false, dropped);
+            }
+            let Some(oldest) = self.find_oldest_seq(entry.sender) else {
+                return (false, dropped);
+            };
+            dropped += mailbox.ack(0, &[oldest]);
+            self.remove(oldest);
+        }
+        self.push(entry);
+        (true, dropped)
+    }
 }
 
 /// Records a message against its sender's share. Returns whether the share has room, and how many
@@ -174,7 +210,7 @@ pub(in crate::state) fn reserve_share(
     context: &ApplyContext,
     command: &Enqueue,
     device: u16,
-    mailbox: &mut Mailbox,
+    mailbox: &mut MailboxWriter<'_>,
 ) -> (bool, u32) {
     let rules = &context.rules;
     let kind = command.kind;
@@ -196,21 +232,10 @@ pub(in crate::state) fn reserve_share(
     let sender = hash_other_user(&key, user, sender) | u32::from(is_stranger);
     let entry = LedgerEntry { seq: context.position.get(), sender, body_bytes };
     let ledgers = table.bucket_mut(user).ledgers.entry(user.into()).or_default();
+    let freed_bytes = ledger_bytes(user, ledgers);
     let ledger = ledgers.entry((device, kind.to_u8())).or_default();
-    if !ledger.has_room(entry, used, limit) || ledger.len() > 2 * mailbox.len() {
-        ledger.forget_removed_messages(mailbox, kind);
-    }
-    let mut dropped = 0;
-    while !ledger.has_room(entry, mailbox.usage_of(kind), limit) {
-        if !drops_oldest {
-            return (false, dropped);
-        }
-        let Some(oldest) = ledger.find_oldest_seq(sender) else {
-            return (false, dropped);
-        };
-        dropped += mailbox.ack(0, &[oldest]);
-        ledger.remove(oldest);
-    }
-    ledger.push(entry);
-    (true, dropped)
+    let reserved = ledger.reserve(entry, mailbox, kind, limit, drops_oldest);
+    let added_bytes = ledger_bytes(user, ledgers);
+    table.bytes.ledgers = table.bytes.ledgers + added_bytes - freed_bytes;
+    reserved
 }

@@ -34,9 +34,19 @@ pub(super) struct BucketContents {
     pub(super) hot: HotSpace,
     pub(super) cold: ColdSpace,
     pub(super) mailboxes: MailboxTable,
+    /// The sum of [`Mailbox::memory_bytes`].
+    pub(super) mailbox_bytes: usize,
     pub(super) totals: UserTotals,
     /// A lower bound of the earliest expiry in the bucket.
     pub(super) next_expiry_ms: u64,
+}
+
+/// The bytes of the live records in the three spaces of a bucket.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RecordBytes {
+    pub(super) hot: u64,
+    pub(super) cold: u64,
+    pub(super) mailboxes: u64,
 }
 
 /// Calls `visit` with each entry and its record.
@@ -58,6 +68,15 @@ pub(super) fn scan_records<'a>(
 impl BucketContents {
     pub(super) fn new() -> Box<Self> {
         Box::new(Self { next_expiry_ms: u64::MAX, ..Self::default() })
+    }
+
+    #[inline]
+    pub(super) fn record_bytes(&self) -> RecordBytes {
+        RecordBytes {
+            hot: (self.hot.live_words * size_of::<u64>()) as u64,
+            cold: self.cold.live_bytes() as u64,
+            mailboxes: self.mailbox_bytes as u64,
+        }
     }
 
     /// Prefetches the mailboxes and the cold record of a user.
@@ -229,6 +248,24 @@ fn position_of(number: u64) -> usize {
     (number as usize).wrapping_sub(1)
 }
 
+/// All mailboxes of a table except one.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OtherMailboxes<'a> {
+    before: &'a [Mailbox],
+    after: &'a [Mailbox],
+}
+
+impl<'a> OtherMailboxes<'a> {
+    #[inline]
+    pub(super) fn get(self, number: u64) -> Option<&'a Mailbox> {
+        let position = position_of(number);
+        match position.checked_sub(self.before.len() + 1) {
+            Some(position) => self.after.get(position),
+            None => self.before.get(position),
+        }
+    }
+}
+
 impl MailboxTable {
     #[inline]
     pub(super) fn get(&self, number: u64) -> &Mailbox {
@@ -238,6 +275,15 @@ impl MailboxTable {
     #[inline]
     pub(super) fn get_mut(&mut self, number: u64) -> Option<&mut Mailbox> {
         self.mailboxes.get_mut(position_of(number))
+    }
+
+    /// Like [`Self::get_mut`], and the other mailboxes stay readable.
+    #[inline]
+    pub(super) fn split_at(&mut self, number: u64) -> (Option<&mut Mailbox>, OtherMailboxes<'_>) {
+        let position = position_of(number).min(self.mailboxes.len());
+        let (before, mut after) = self.mailboxes.split_at_mut(position);
+        let mailbox = after.split_off_first_mut();
+        (mailbox, OtherMailboxes { before, after })
     }
 
     #[inline]

@@ -212,6 +212,10 @@ impl ColdSpace {
         }
     }
 
+    pub(super) fn live_bytes(&self) -> usize {
+        self.live_bytes
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.live_bytes == 0
     }

@@ -1,0 +1,242 @@
+//! Decides which commands may enter the log while memory is short. Leaders and embedded stores ask before
+//! they commit, so `apply` never depends on free memory.
+//!
+//! ```text
+//!   0 ───────────── limit ───────────────────────┬───────────────────┬──────────────────
+//!     `Ample`             `Reserve`              │ `LastReserve`     │ `Full`
+//!     everything          receipts,              │ blocks, erasures, │ the drain, and what
+//!                         returning logins       │ revocations       │ needs no more memory
+//! ```
+//! Each level also admits what stands to its right. A write of values carries its limit in the log
+//! instead, because only `apply` knows whether it needs more memory.
+
+use super::{
+    ReplicatedState,
+    messaging::{dedup::MessageIdHash, user_map::UserView},
+    repeats::MarkNeed,
+};
+use crate::{
+    command::{
+        AccessChange, AccessCommand, AccessMark, Claim, Command, DeviceId, Enqueue, MessageKind,
+        PRIMARY_DEVICE,
+    },
+    limits::{LAST_RESERVE_DIVISOR, MARKS_DIVISOR, RESERVE_DIVISOR, SMALL_RESERVE_DIVISOR},
+};
+
+/// How full the memory is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum MemoryLevel {
+    /// The state is below its limit.
+    #[default]
+    Ample,
+    /// The state has reached its limit.
+    Reserve,
+    /// Most of the reserve is used up.
+    LastReserve,
+    /// All of the reserve is used up.
+    Full,
+}
+
+/// The levels by which a shard admits commands.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MemoryLevels {
+    /// Of all that is stored.
+    pub state: MemoryLevel,
+    /// Of the marks. They have a budget, so that a flood of calls cannot stop messages and logins.
+    pub marks: MemoryLevel,
+}
+
+impl MemoryLevels {
+    /// `limit_bytes` is the shard's part of the limit for all that is stored.
+    #[must_use]
+    pub fn new(state: MemoryLevel, mark_bytes: u64, limit_bytes: u64) -> Self {
+        // The reserve of the marks is as large as their budget. Its second half is the last reserve.
+        let half_budget_bytes = (limit_bytes / MARKS_DIVISOR / 2).max(1);
+        let marks = match mark_bytes / half_budget_bytes {
+            0 | 1 => MemoryLevel::Ample,
+            2 => MemoryLevel::Reserve,
+            3 => MemoryLevel::LastReserve,
+            _ => MemoryLevel::Full,
+        };
+        Self { state, marks }
+    }
+
+    /// True if every command is admitted.
+    #[must_use]
+    pub fn is_ample(self) -> bool {
+        self == Self::default()
+    }
+}
+
+/// Finds the level of one node or embedded store.
+///
+/// The state can lie far beyond its limit: after an upgrade, in a smaller container, or if other things take
+/// the memory. Its drain needs receipts too. So a small reserve begins wherever the state was found full.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct MemoryGauge {
+    found_full_at_bytes: Option<u64>,
+}
+
+impl MemoryGauge {
+    /// See [`MemorySample::is_exhausted`](crate::os::MemorySample::is_exhausted) for `is_exhausted`.
+    pub fn measure(
+        &mut self,
+        used_bytes: u64,
+        limit_bytes: u64,
+        is_exhausted: bool,
+    ) -> MemoryLevel {
+        if used_bytes < limit_bytes && !is_exhausted {
+            self.found_full_at_bytes = None;
+            return MemoryLevel::Ample;
+        }
+        let found_full_at_bytes = *self.found_full_at_bytes.get_or_insert(used_bytes);
+        let mut end_bytes = found_full_at_bytes + limit_bytes / SMALL_RESERVE_DIVISOR;
+        if !is_exhausted {
+            end_bytes = end_bytes.max(limit_bytes + limit_bytes / RESERVE_DIVISOR);
+        }
+        if used_bytes >= end_bytes {
+            MemoryLevel::Full
+        } else if used_bytes + limit_bytes / LAST_RESERVE_DIVISOR >= end_bytes {
+            MemoryLevel::LastReserve
+        } else {
+            MemoryLevel::Reserve
+        }
+    }
+}
+
+impl ReplicatedState {
+    pub(crate) fn admits(&self, command: &Command, levels: MemoryLevels) -> bool {
+        let own_level = self.find_fullest_level(command.unmarked());
+        let mark_level = match self.mark_need(command) {
+            MarkNeed::None => return levels.state <= own_level,
+            MarkNeed::ForDrain => return true,
+            MarkNeed::New => find_level_of_mark(command.unmarked(), own_level),
+        };
+        // Otherwise a flood of other calls could use up the reserve of the marks.
+        let budget_level = match command.unmarked() {
+            Command::Erase(_) | Command::Revoke(_) | Command::RevokeRemovedDevice(_) => mark_level,
+            _ => mark_level.min(MemoryLevel::Reserve),
+        };
+        levels.state <= mark_level && levels.marks <= budget_level
+    }
+
+    /// The fullest level at which a command is admitted, apart from its mark.
+    fn find_fullest_level(&self, command: &Command) -> MemoryLevel {
+        use MemoryLevel::{Ample, Full, LastReserve, Reserve};
+        if let Some(message) = command.message() {
+            return self.find_level_of_message(message);
+        }
+        if let Some((claim, mailbox)) = command.claim().zip(command.claimed_mailbox()) {
+            let level =
+                self.users.read(&mailbox.user, |user| find_level_of_login(user, claim, &mailbox));
+            let is_returning = level == Ample && self.has_primary_login(&mailbox);
+            return if is_returning { Reserve } else { level };
+        }
+        let has_keys = |user: &[u8]| self.users.read(user, |user| user.has_keys());
+        let is_stored = |user: &[u8]| self.users.read(user, |user| user.devices().len() > 0);
+        match command {
+            // A device has to renew its keys, and a removal of a device changes the signed list.
+            Command::PublishKeys(keys) if has_keys(&keys.device.user) => Reserve,
+            Command::SetDeviceList(list) if has_keys(&list.user) => LastReserve,
+            Command::SetListedDevices(_) => LastReserve,
+            Command::PublishKeys(_) | Command::SetDeviceList(_) | Command::ClaimKey(_) => Ample,
+            Command::Erase(erase) if is_stored(&erase.user) => Full,
+            Command::Erase(_) | Command::Revoke(_) | Command::RevokeRemovedDevice(_) => LastReserve,
+            Command::Access(_, AccessCommand::Change(change)) => find_level_of_change(change),
+            // A charge is for messages that were accepted.
+            Command::Access(_, AccessCommand::Charge(_)) => Reserve,
+            Command::Access(_, AccessCommand::AddReport(..)) => Ample,
+            _ => Full,
+        }
+    }
+
+    /// True for a primary device that has logged in lately, even if it is no longer stored.
+    fn has_primary_login(&self, device: &DeviceId) -> bool {
+        let now_ms = self.log_time_ms();
+        device.device == PRIMARY_DEVICE && self.primary_logins.read().contains(&device.user, now_ms)
+    }
+
+    fn find_level_of_message(&self, message: &Enqueue) -> MemoryLevel {
+        let header = self.header.read();
+        let id = MessageIdHash::of(&header.dedup_key, message, header.format);
+        drop(header);
+        // The sender of a repeat has to learn that the message is stored.
+        if self.dedup.lock().seq_of(&id).is_some() {
+            return MemoryLevel::Full;
+        }
+        match message.kind {
+            MessageKind::Content => MemoryLevel::Ample,
+            MessageKind::Receipt => MemoryLevel::Reserve,
+        }
+    }
+}
+
+/// The fullest level at which a command may leave a new mark. `own_level` is that of the command itself.
+fn find_level_of_mark(command: &Command, own_level: MemoryLevel) -> MemoryLevel {
+    match command {
+        Command::Ack(_) | Command::Purge(_) => MemoryLevel::Ample,
+        _ => own_level.min(MemoryLevel::LastReserve),
+    }
+}
+
+/// `mailbox` is the device whose messages the login gets.
+fn find_level_of_login(user: UserView<'_>, claim: &Claim, mailbox: &DeviceId) -> MemoryLevel {
+    if !user.mailbox(mailbox.device).is_empty() {
+        return MemoryLevel::Full;
+    }
+    match user.device(claim.device.device) {
+        Some(device) if claim.push_token.len() <= device.push_token().map_or(0, <[u8]>::len) => {
+            MemoryLevel::Full
+        }
+        Some(_) => MemoryLevel::Reserve,
+        None if user.device(mailbox.device).is_some() => MemoryLevel::Reserve,
+        None => MemoryLevel::Ample,
+    }
+}
+
+fn find_level_of_change(change: &AccessChange) -> MemoryLevel {
+    let sets = |mark| change.marks.iter().any(|(_, it, is_set)| *is_set && *it == mark);
+    let only_clears = change.marks.iter().all(|(.., is_set)| !is_set);
+    if sets(AccessMark::Allowed) {
+        MemoryLevel::Ample
+    } else if only_clears && change.policy.is_none() && change.budget_factor == 0 {
+        MemoryLevel::Full
+    } else {
+        MemoryLevel::LastReserve
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{MemoryLevel::*, *};
+
+    #[test]
+    fn the_reserve_is_an_eighth_beyond_the_limit_and_ends_with_the_first_removal() {
+        let mut gauge = MemoryGauge::default();
+        let used = [6_399, 6_400, 7_099, 7_100, 7_200, 6_500, 6_399];
+        let levels = used.map(|bytes| gauge.measure(bytes, 6_400, false));
+        assert_eq!(levels, [Ample, Reserve, Reserve, LastReserve, Full, Reserve, Ample]);
+    }
+
+    #[test]
+    fn a_state_that_is_found_far_beyond_its_limit_has_a_small_reserve() {
+        let mut gauge = MemoryGauge::default();
+        let levels =
+            [20_000, 20_100, 20_200, 9_000].map(|bytes| gauge.measure(bytes, 6_400, false));
+        assert_eq!(levels, [Reserve, LastReserve, Full, Reserve]);
+    }
+
+    #[test]
+    fn marks_have_a_quarter_of_the_limit_and_a_reserve_of_that_size() {
+        let bytes = [1_599, 1_600, 2_399, 2_400, 3_199, 3_200];
+        let levels = bytes.map(|bytes| MemoryLevels::new(Ample, bytes, 6_400).marks);
+        assert_eq!(levels, [Ample, Reserve, Reserve, LastReserve, LastReserve, Full]);
+    }
+
+    #[test]
+    fn an_exhausted_process_has_only_the_small_reserve() {
+        let mut gauge = MemoryGauge::default();
+        assert_eq!([3_000, 3_200].map(|bytes| gauge.measure(bytes, 6_400, true)), [Reserve, Full]);
+        assert_eq!(gauge.measure(3_200, 6_400, false), Ample);
+    }
+}
