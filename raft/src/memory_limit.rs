@@ -1,15 +1,15 @@
-//! The memory that the values on one node may take. Leaders refuse writes by it, and the controller
+//! The memory that the state on one node may take. Leaders refuse writes by it, and the controller
 //! places replicas by it.
 
 use switchboard_engine::internal::{MachineMemory, limits::VALUE_MEMORY_BYTES_MAX};
 
-/// What limits the values of one node.
+/// What limits the state of one node.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeMemoryLimit {
-    /// The configured limit, or else `default_bytes`.
+    /// The limit for values: the configured one, or else `default_bytes`.
     pub bytes_max: u64,
-    /// What the machine can hold.
+    /// What the machine can hold of all kinds of data together.
     pub default_bytes: u64,
 }
 
@@ -18,7 +18,7 @@ impl NodeMemoryLimit {
     #[must_use]
     pub fn new(machine_bytes: Option<u64>, configured_bytes: u64) -> Self {
         let default_bytes =
-            machine_bytes.map_or(VALUE_MEMORY_BYTES_MAX, MachineMemory::share_for_values);
+            machine_bytes.map_or(VALUE_MEMORY_BYTES_MAX, MachineMemory::share_for_state);
         let bytes_max = if configured_bytes == 0 { default_bytes } else { configured_bytes };
         Self { bytes_max, default_bytes }
     }
@@ -47,5 +47,11 @@ impl NodeMemoryLimit {
     pub fn bytes_for(self, groups: usize, all_groups: usize) -> u64 {
         let part = self.bytes_max.div_ceil(all_groups as u64).saturating_mul(groups as u64);
         self.bytes_max.min(self.default_bytes.max(part))
+    }
+
+    /// The limit for all that is stored, values included. A setting can only raise it.
+    #[must_use]
+    pub fn state_bytes_for(self, groups: usize, all_groups: usize) -> u64 {
+        self.default_bytes.max(self.bytes_for(groups, all_groups))
     }
 }

@@ -263,6 +263,7 @@ mod tests {
             franking_tag: vec![0; crate::franking::TAG_BYTES].into(),
             expires_at_ms: TIME_MS_MAX,
             is_muted: true,
+            is_memory_full: false,
         };
         let response =
             v1::EnqueueResponse { results: vec![result; ITEMS_PER_BATCH_MAX], faults: Vec::new() };

@@ -2,6 +2,10 @@
 //!
 //! `just reference` writes the comments below into `docs/reference/errors.md`.
 
+/// The text for people that goes with [`MEMORY_FULL`] outside of values.
+pub const MEMORY_FULL_MESSAGE: &str =
+    "the store's memory is full: try again when waiting messages have been read";
+
 /// The reasons of one kind of call.
 #[derive(Debug)]
 pub struct ReasonTopic {
@@ -40,6 +44,9 @@ reasons! {
         UNAVAILABLE,
         /// Too many requests wait, or the disks are full. Nothing happened.
         OVERLOADED,
+        /// The store has reached its memory limit, or the values have reached theirs. Try again when
+        /// messages have been read, or data has been deleted.
+        MEMORY_FULL,
         /// The port is full. Nothing happened. Use an open connection, or another node.
         TOO_MANY_CONNECTIONS,
         /// The node or the connection has reached its limit of watches. Close some, or ask another
@@ -154,8 +161,6 @@ reasons! {
         INTEGER_OVERFLOW,
         /// The write is for another kind of value.
         WRONG_KIND,
-        /// The values have reached their memory limit.
-        MEMORY_FULL,
         /// The user has too many values in this namespace.
         USER_FULL,
     }

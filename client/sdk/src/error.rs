@@ -41,6 +41,13 @@ impl Error {
         Self::Rejected { reason: reason.to_owned(), message: message.into() }
     }
 
+    /// Whether the store has refused the call because its memory is full. That ends when waiting
+    /// messages have been read.
+    #[must_use]
+    pub fn is_memory_full(&self) -> bool {
+        matches!(self, Self::Retryable { reason, .. } if reason == reasons::MEMORY_FULL)
+    }
+
     /// Whether the same call would be rejected again.
     #[must_use]
     pub fn is_rejected(&self) -> bool {
@@ -53,6 +60,7 @@ impl Error {
 pub fn item_status_after(error: &Error) -> ItemStatus {
     match error {
         Error::Retryable { reason, .. } if reason == reasons::OVERLOADED => ItemStatus::Overloaded,
+        _ if error.is_memory_full() => ItemStatus::Overloaded,
         _ => ItemStatus::Unavailable,
     }
 }
@@ -131,6 +139,14 @@ pub(crate) fn check_answered(status: ItemStatus) -> Result<ItemStatus, Error> {
         ItemStatus::Unavailable => Err(no_answer()),
         _ => Ok(status),
     }
+}
+
+/// Like [`check_answered`], for a result that can name the memory as the cause.
+pub(crate) fn check_stored(status: ItemStatus, is_memory_full: bool) -> Result<ItemStatus, Error> {
+    if is_memory_full && status == ItemStatus::Overloaded {
+        return Err(retryable(reasons::MEMORY_FULL, reasons::MEMORY_FULL_MESSAGE.to_owned()));
+    }
+    check_answered(status)
 }
 
 pub(crate) const NO_ANSWER: &str = "no leader of the value's shard has answered";

@@ -144,8 +144,10 @@ async fn send_through_chat(
             }
         }
     }
-    let stored = enqueue(store, message).await?.map_or(ItemStatus::Unavailable, |it| it.status());
-    let result = route_response::Result { status: stored.into(), ..Default::default() };
+    let stored = enqueue(store, message).await?;
+    let status = stored.as_ref().map_or(ItemStatus::Unavailable, |it| it.status()).into();
+    let is_memory_full = stored.is_some_and(|it| it.is_memory_full);
+    let result = route_response::Result { status, is_memory_full, ..Default::default() };
     check_result(&result, is_repeated)
 }
 
@@ -180,6 +182,7 @@ fn check_result(
     match result.status() {
         ItemStatus::Duplicate if is_repeated => Ok(ItemStatus::Ok),
         durable @ (ItemStatus::Ok | ItemStatus::Duplicate) => Ok(durable),
+        _ if result.is_memory_full => Err(switchboard_node::errors::memory_full().into()),
         refused => {
             let problem = ProblemDetails::from_item_status(refused);
             let wait = std::time::Duration::from_millis(result.retry_after_ms);

@@ -40,6 +40,9 @@ pub trait BatchRequest: NodeRequest + Clone + Sync {
 
     /// Builds an item result that contains only `status`.
     fn status_only_result(status: ItemStatus) -> Self::ItemResult;
+
+    /// The result of an item that was refused at the memory limit.
+    fn memory_full_result() -> Self::ItemResult;
 }
 
 macro_rules! impl_batch_request {
@@ -48,6 +51,14 @@ macro_rules! impl_batch_request {
     (@is_decided RevokeRequest $result:ident) => { $result.revoked_at_ms > 0 };
     (@is_decided EraseRequest $result:ident) => { $result.devices > 0 };
     (@is_decided $batch:ident $result:ident) => { false };
+    // Only the results of these two can name the memory.
+    (@memory_full EnqueueRequest $result:ident) => {
+        Self::ItemResult { is_memory_full: true, ..$result }
+    };
+    (@memory_full ClaimRequest $result:ident) => {
+        Self::ItemResult { is_memory_full: true, ..$result }
+    };
+    (@memory_full $batch:ident $result:ident) => { $result };
     // No item of this call is invalid.
     (@response CheckAccessRequest $results:ident $faults:ident) => { Self::Response { $results } };
     (@response $batch:ident $results:ident $faults:ident) => {
@@ -105,6 +116,12 @@ macro_rules! impl_batch_request {
             #[allow(clippy::needless_update, reason = "some results have only a status")]
             fn status_only_result(status: v1::ItemStatus) -> Self::ItemResult {
                 Self::ItemResult { status: status.into(), ..Default::default() }
+            }
+
+            #[allow(clippy::let_and_return, reason = "most results have only a status for it")]
+            fn memory_full_result() -> Self::ItemResult {
+                let result = Self::status_only_result(v1::ItemStatus::Overloaded);
+                impl_batch_request!(@memory_full $batch result)
             }
         }
     };

@@ -167,18 +167,20 @@ fn join_outcomes<R: BatchRequest>(
     }
     let results = outcomes.into_iter().map(|outcome| match outcome {
         Ok(result) => result,
-        Err(error) => R::status_only_result(item_status_of(&error)),
+        Err(error) => result_after::<R>(&error),
     });
     let results = Vec::from_iter(results);
     let faults = list_faults::<R::Item>(results.iter().map(R::status), find_fault);
     Ok(R::into_response(results, faults))
 }
 
-/// The status of the items of a request that has failed as a whole.
-pub(crate) fn item_status_of(error: &Status) -> ItemStatus {
-    if error.code() == Code::ResourceExhausted {
-        ItemStatus::Overloaded
+/// The result of each item of a request that has failed as a whole.
+pub(crate) fn result_after<R: BatchRequest>(error: &Status) -> R::ItemResult {
+    if error.code() != Code::ResourceExhausted {
+        R::status_only_result(ItemStatus::Unavailable)
+    } else if errors::is_memory_full(error) {
+        R::memory_full_result()
     } else {
-        ItemStatus::Unavailable
+        R::status_only_result(ItemStatus::Overloaded)
     }
 }

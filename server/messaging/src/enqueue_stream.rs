@@ -18,7 +18,7 @@ use tokio::task::coop::unconstrained;
 use tonic::Status;
 
 use crate::{
-    batch_items::BatchRequest as _, batches::item_status_of, errors, item_faults, limits,
+    batch_items::BatchRequest as _, batches::result_after, errors, item_faults, limits,
     messaging::Messaging,
 };
 
@@ -127,7 +127,10 @@ impl Messaging {
                 });
                 let patience = caller.map_or(Patience::NONE, |caller| caller.patience);
                 let enqueued = self.answer_by_leaders(request, patience).await;
-                enqueued.unwrap_or_else(|error| refuse_all(item_status_of(&error), items))
+                enqueued.unwrap_or_else(|error| {
+                    let results = vec![result_after::<v1::EnqueueRequest>(&error); items];
+                    v1::EnqueueResponse { results, ..Default::default() }
+                })
             }
             Err(error) => {
                 let faults = vec![item_faults::build_fault("", &error)];

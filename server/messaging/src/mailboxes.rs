@@ -228,6 +228,7 @@ impl Mailboxes {
             let answered = marker.answer(purge, CommandStatus::Fenced);
             answered.map_err(|_| errors::purge_overtaken(waited))?
         };
+        self.replicas.check_memory(&group, &command)?;
         let Reply::Purged(purged) = propose(&group, command).await?.for_caller() else {
             return Err(errors::internal("Purge has no reply".to_owned()));
         };

@@ -14,7 +14,7 @@ use switchboard_api::{
 };
 use switchboard_engine::CommandStatus;
 use switchboard_engine::internal::FormatFeature;
-use switchboard_raft::{BarrierError, Overloaded, ProposeError};
+use switchboard_raft::{BarrierError, Overloaded, ProposeError, limits::OVERLOADED_RETRY_MAX};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
@@ -119,6 +119,17 @@ pub fn internal(message: String) -> Status {
 pub(crate) fn overloaded(error: Overloaded) -> Status {
     let retry_after = Some(error.retry_after);
     status(Code::ResourceExhausted, reasons::OVERLOADED, error.to_string(), retry_after)
+}
+
+/// The command would make the state grow beyond its memory limit.
+pub fn memory_full() -> Status {
+    let message = reasons::MEMORY_FULL_MESSAGE.to_owned();
+    status(Code::ResourceExhausted, reasons::MEMORY_FULL, message, Some(OVERLOADED_RETRY_MAX))
+}
+
+/// True for an error of [`memory_full`], also from another node.
+pub fn is_memory_full(error: &Status) -> bool {
+    error.get_details_error_info().is_some_and(|info| info.reason == reasons::MEMORY_FULL)
 }
 
 pub(crate) fn from_propose_error(error: &ProposeError) -> Status {
@@ -311,6 +322,11 @@ pub fn from_handshake_error(reason: &str, error: &dyn std::error::Error) -> Stat
 /// A message from another node cannot be used.
 pub fn invalid_peer_message(error: &dyn std::error::Error) -> Status {
     status(Code::InvalidArgument, reasons::INVALID, error.to_string(), None)
+}
+
+/// The sender recognizes this refusal by its code.
+pub(crate) fn no_room_for_snapshot(error: &dyn std::error::Error) -> Status {
+    status(Code::ResourceExhausted, reasons::OVERLOADED, error.to_string(), None)
 }
 
 // Placement

@@ -1083,6 +1083,9 @@ pub mod claim_response {
         /// revoked. Tell the device to get a new token, and to log in again.
         #[prost(bool, tag = "15")]
         pub is_other_device_revoked: bool,
+        /// With OVERLOADED: the store's memory is full. Try again when waiting messages have been read.
+        #[prost(bool, tag = "20")]
+        pub is_memory_full: bool,
     }
     /// Why a shared connection was refused.
     #[derive(
@@ -3228,6 +3231,9 @@ pub mod enqueue_response {
         /// See `Message.is_muted`.
         #[prost(bool, tag = "7")]
         pub is_muted: bool,
+        /// With OVERLOADED: the store's memory is full. Try again when waiting messages have been read.
+        #[prost(bool, tag = "20")]
+        pub is_memory_full: bool,
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4148,8 +4154,8 @@ pub struct PlanRebalanceResponse {
     /// to split, and what that changes.
     #[prost(string, tag = "5")]
     pub split_advice: ::prost::alloc::string::String,
-    /// The memory that the values of all shards together may take, now and after all these moves, if the
-    /// shards keep their proportions. 0: unknown.
+    /// The memory that all data of all shards together may take, now and after all these moves, if the
+    /// shards and the kinds of data keep their proportions. 0: unknown.
     #[prost(uint64, tag = "6")]
     pub room_bytes_before: u64,
     #[prost(uint64, tag = "7")]
@@ -4354,9 +4360,34 @@ pub struct ShardStatus {
     /// An estimate of what a new replica has to copy: values, users and messages.
     #[prost(uint64, tag = "20")]
     pub data_bytes: u64,
-    /// An estimate of the memory that a replica needs.
+    /// What all data of the replica counts against the memory limit, including the values.
     #[prost(uint64, tag = "21")]
     pub memory_bytes: u64,
+    /// The parts of `memory_bytes` that are not values. Absent: the node runs a release before 0.9.0.
+    #[prost(message, optional, tag = "30")]
+    pub memory_by_kind: ::core::option::Option<MemoryByKind>,
+}
+/// Bytes of memory, by the kind of data that takes them.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MemoryByKind {
+    /// Waiting messages without their bodies.
+    #[prost(uint64, tag = "1")]
+    pub messages: u64,
+    /// Users, with their devices and sessions.
+    #[prost(uint64, tag = "2")]
+    pub users: u64,
+    /// Public keys, signed lists of devices, and push tokens.
+    #[prost(uint64, tag = "3")]
+    pub keys: u64,
+    /// Access lists, reports and revocations.
+    #[prost(uint64, tag = "4")]
+    pub lists: u64,
+    /// The ids by which repeated messages are recognised.
+    #[prost(uint64, tag = "5")]
+    pub message_ids: u64,
+    /// The marks by which repeated calls are recognised.
+    #[prost(uint64, tag = "6")]
+    pub marks: u64,
 }
 /// What the clients of one node have done with values in some seconds, by any protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4433,6 +4464,9 @@ pub struct StatusResponse {
     /// The limit for the values of all shards together, if the shards are equally large.
     #[prost(uint64, tag = "27")]
     pub value_memory_bytes_max: u64,
+    /// The same limit for all that is stored. Both respect the nodes that are down. 0: unknown.
+    #[prost(uint64, tag = "60")]
+    pub memory_bytes_max: u64,
     /// Of the last few seconds.
     #[prost(message, optional, tag = "28")]
     pub value_traffic: ::core::option::Option<ValueTraffic>,
@@ -13076,7 +13110,7 @@ pub struct MemoryResponse {
     /// A node also names the others that it knows of, because they may be down.
     #[prost(message, repeated, tag = "1")]
     pub machines: ::prost::alloc::vec::Vec<memory_response::Machine>,
-    /// The answering node has no memory for further values.
+    /// The answering node has no memory for further data.
     #[prost(bool, tag = "2")]
     pub is_exhausted: bool,
     #[prost(message, repeated, tag = "3")]
@@ -13101,6 +13135,9 @@ pub mod memory_response {
         pub group: u32,
         #[prost(uint64, tag = "2")]
         pub value_bytes: u64,
+        /// The memory of all its other data. 0 from a release before 0.9.0.
+        #[prost(uint64, tag = "3")]
+        pub other_bytes: u64,
     }
 }
 /// Each batch gets one result.
@@ -14875,6 +14912,9 @@ pub mod route_response {
         pub at_ms: u64,
         #[prost(uint64, tag = "4")]
         pub retry_after_ms: u64,
+        /// With OVERLOADED: the store's memory is full.
+        #[prost(bool, tag = "5")]
+        pub is_memory_full: bool,
     }
 }
 /// Generated client implementations.

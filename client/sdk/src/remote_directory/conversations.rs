@@ -20,7 +20,7 @@ use tokio::{sync::oneshot, time::Instant};
 
 use super::connector::StoreConnector;
 use crate::{
-    error::{self, Error, check_answered},
+    error::{self, Error, check_stored},
     limits::UNSENT_BYTES_MAX,
     queue::{BatchTicket, EnqueueCall, ItemResults},
     retries::Retries,
@@ -219,8 +219,8 @@ fn answer_callers(
 ) -> Result<(), Error> {
     let mut outcome = Ok(());
     for (message, result) in results {
-        let status = result.as_ref().map(ItemResult::status).map_err(Error::clone);
-        match status.and_then(check_answered) {
+        let answer = result.as_ref().map_err(Error::clone);
+        match answer.and_then(|answer| check_stored(answer.status(), answer.is_memory_full)) {
             // Sending fails if the caller has dropped its future.
             Ok(_) => _ = message.caller.send(result),
             Err(error) => {

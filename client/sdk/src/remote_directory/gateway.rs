@@ -25,7 +25,7 @@ use tokio::{sync::watch, time::timeout};
 
 use super::connector::{StoreConnector, unexpected_status};
 use crate::{
-    error::{self, Error, check_answered},
+    error::{self, Error, check_stored},
     registration::{Load, Registration},
     session_calls::{PendingClaim, SessionClaim},
 };
@@ -96,7 +96,8 @@ impl RemoteGateway {
         let claimed = pending.attempt(SessionClaim { gateway_id, incarnation, item }).await?;
         // Either the leader has not applied the registration yet, or the incarnation has ended and the
         // gateway does not know it yet.
-        if !claimed.is_overtaken && check_answered(claimed.status())? == ItemStatus::UnknownGateway
+        if !claimed.is_overtaken
+            && check_stored(claimed.status(), claimed.is_memory_full)? == ItemStatus::UnknownGateway
         {
             return Err(no_lease());
         }

@@ -191,7 +191,7 @@ impl OrderedSends {
         let mut actions = SendActions::default();
         actions.answers.reserve(call.len());
         for (index, send) in call.iter().enumerate() {
-            let ItemOutcome { status, at_ms } =
+            let ItemOutcome { status, at_ms, is_memory_full } =
                 outcomes.get(index).copied().unwrap_or(ItemOutcome::MISSING);
             self.items -= 1;
             self.bytes -= send.item.body.len();
@@ -201,7 +201,13 @@ impl OrderedSends {
             } else {
                 let id = send.id;
                 let status = status.into();
-                actions.answers.push(SendAnswer { id, status, at_ms, retry_after_ms: 0 });
+                actions.answers.push(SendAnswer {
+                    id,
+                    status,
+                    at_ms,
+                    is_memory_full,
+                    retry_after_ms: 0,
+                });
             }
             let Entry::Occupied(mut entry) = self.batches.entry(send.key) else { continue };
             let batch = entry.get_mut();
@@ -236,7 +242,7 @@ impl OrderedSends {
             self.failed_keys.remove(&previous);
         }
         self.failed_keys.insert(self.failures, key);
-        answers.push(SendAnswer { id, status: status.into(), at_ms: 0, retry_after_ms: 0 });
+        answers.push(SendAnswer { id, status: status.into(), ..Default::default() });
     }
 }
 

@@ -26,9 +26,11 @@ fn answer_statuses(actions: &SendActions) -> Vec<(u64, ItemStatus)> {
     actions.answers.iter().map(|answer| (answer.id, answer.status())).collect()
 }
 
-const OK: ItemOutcome = ItemOutcome { status: ItemStatus::Ok, at_ms: 5 };
-const UNAVAILABLE: ItemOutcome = ItemOutcome { status: ItemStatus::Unavailable, at_ms: 0 };
-const MAILBOX_FULL: ItemOutcome = ItemOutcome { status: ItemStatus::MailboxFull, at_ms: 0 };
+const OK: ItemOutcome = ItemOutcome { status: ItemStatus::Ok, at_ms: 5, is_memory_full: false };
+const UNAVAILABLE: ItemOutcome =
+    ItemOutcome { status: ItemStatus::Unavailable, at_ms: 0, is_memory_full: false };
+const MAILBOX_FULL: ItemOutcome =
+    ItemOutcome { status: ItemStatus::MailboxFull, at_ms: 0, is_memory_full: false };
 
 #[test]
 fn one_batch_of_a_key_is_at_the_store_and_other_keys_do_not_wait() {

@@ -48,7 +48,7 @@ pub(super) fn merge_copy_results(
         if is_retryable(result.status())
             && let Some(outcome) = outcomes.get_mut(*position)
         {
-            *outcome = ItemOutcome { status: result.status(), at_ms: 0 };
+            *outcome = ItemOutcome::from_result(result);
         }
     }
 }
@@ -75,7 +75,7 @@ mod tests {
     }
 
     fn outcome(status: ItemStatus) -> ItemOutcome {
-        ItemOutcome { status, at_ms: 7 }
+        ItemOutcome { status, at_ms: 7, is_memory_full: false }
     }
 
     #[test]

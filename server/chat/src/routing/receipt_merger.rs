@@ -180,7 +180,7 @@ impl ReceiptMerger {
                         id: request.id,
                         status: request.status.into(),
                         at_ms: request.at_ms,
-                        retry_after_ms: 0,
+                        ..Default::default()
                     }));
                 }
             }
@@ -246,10 +246,13 @@ fn receipt_id(message_id: &[u8], by_user: &[u8], by_device: u32, state: State) -
 mod tests {
     use super::*;
 
-    const OK: ItemOutcome = ItemOutcome { status: ItemStatus::Ok, at_ms: 9 };
-    const DUPLICATE: ItemOutcome = ItemOutcome { status: ItemStatus::Duplicate, at_ms: 4 };
-    const UNAVAILABLE: ItemOutcome = ItemOutcome { status: ItemStatus::Unavailable, at_ms: 0 };
-    const MAILBOX_FULL: ItemOutcome = ItemOutcome { status: ItemStatus::MailboxFull, at_ms: 0 };
+    const OK: ItemOutcome = ItemOutcome { status: ItemStatus::Ok, at_ms: 9, is_memory_full: false };
+    const DUPLICATE: ItemOutcome =
+        ItemOutcome { status: ItemStatus::Duplicate, at_ms: 4, is_memory_full: false };
+    const UNAVAILABLE: ItemOutcome =
+        ItemOutcome { status: ItemStatus::Unavailable, at_ms: 0, is_memory_full: false };
+    const MAILBOX_FULL: ItemOutcome =
+        ItemOutcome { status: ItemStatus::MailboxFull, at_ms: 0, is_memory_full: false };
 
     fn request(id: u64, state: State, messages: &[u8]) -> route_request::Receipts {
         let device =

@@ -249,7 +249,7 @@ impl RouteStream {
     fn refuse(&mut self, id: u64, error: &ValidationError) {
         debug!(id, %error, "item refused");
         let status = error.status().into();
-        self.answers.push(SendAnswer { id, status, at_ms: 0, retry_after_ms: 0 });
+        self.answers.push(SendAnswer { id, status, ..Default::default() });
     }
 
     fn perform(&mut self, actions: SendActions) {

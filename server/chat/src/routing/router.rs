@@ -120,7 +120,9 @@ impl Router {
     /// Lets the concurrency limit learn from the results of a call.
     fn complete(&self, lane: Lane, started_at: Instant, results: &[enqueue_response::Result]) {
         // UNAVAILABLE is not a sign of load: the leader has changed or a node has failed.
-        let is_overloaded = results.iter().any(|result| result.status() == ItemStatus::Overloaded);
+        // Nor is a full memory, and a lower limit would slow down the receipts of its drain.
+        let is_overloaded =
+            results.iter().any(|it| it.status() == ItemStatus::Overloaded && !it.is_memory_full);
         let now = Instant::now();
         let limit = self.limits.get(lane);
         let mut limit = limit.lock();

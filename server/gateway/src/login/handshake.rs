@@ -307,6 +307,9 @@ fn check_claim_result(
             Err(CloseReason::error(Code::Invalid, message, Duration::ZERO))
         }
         _ if result.is_overtaken => Err(overtaken_reason()),
+        ItemStatus::Overloaded if result.is_memory_full => {
+            Err(claim_refused_reason(gateway, Code::Overloaded, "the store's memory is full"))
+        }
         ItemStatus::Overloaded => Err(claim_failed_reason(gateway, Code::Overloaded)),
         _ => Err(claim_failed_reason(gateway, Code::Unavailable)),
     }
@@ -318,10 +321,14 @@ fn lease_lost_reason(connections: &ConnectionTable) -> CloseReason {
 }
 
 fn claim_failed_reason(gateway: &Gateway, code: Code) -> CloseReason {
+    claim_refused_reason(gateway, code, "the store cannot accept the login now")
+}
+
+fn claim_refused_reason(gateway: &Gateway, code: Code, message: &'static str) -> CloseReason {
     gateway.metrics.claims_failed.increment(1);
     let spread = Duration::from_millis(gateway.connections.random_retry_after_ms());
     let retry_after = CLAIM_RETRY_AFTER + spread;
-    CloseReason::error(code, "the store cannot accept the login now", retry_after)
+    CloseReason::error(code, message, retry_after)
 }
 
 /// Sets `hello.device` to the number in the token, or to a random one if the token has none.

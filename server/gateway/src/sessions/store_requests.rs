@@ -111,7 +111,10 @@ impl StoreRequests {
         let give_up_at = Instant::now() + CLAIM_WAIT_MAX;
         loop {
             let attempt = pending.attempt(claim.clone()).await;
-            let result = attempt.unwrap_or_else(|error| failed_claim(item_status_after(&error)));
+            let result = attempt.unwrap_or_else(|error| claim_response::Result {
+                is_memory_full: error.is_memory_full(),
+                ..failed_claim(item_status_after(&error))
+            });
             // With several shards, the store holds no batch that many connections share.
             let may_succeed = result.status() == ItemStatus::Unavailable && !result.is_overtaken;
             if !may_succeed || Instant::now() >= give_up_at {

@@ -10,14 +10,14 @@ use switchboard_engine::{
         Command, Enqueue, EnqueueForDevices, EnqueueFromUser, EnqueueReply, MetaState, Reply,
     },
 };
-use switchboard_node::BatchProposal;
+use switchboard_node::{BatchProposal, ProposalFailure};
 use switchboard_service::traces::{BatchSpans, TraceStep, TracedItem};
 use switchboard_wire::{decode_device, decode_message_kind};
 use tonic::Status;
 
 use super::{FrankedMessage, Mailboxes};
 use crate::{
-    batch_items::{BatchRequest as _, ItemReply, ReplicasByShard, find_shard, status_of},
+    batch_items::{BatchRequest as _, ReplicasByShard, find_shard, status_of},
     convert, errors,
 };
 
@@ -27,6 +27,22 @@ struct EnqueueInFlight {
     franked: Option<FrankedMessage>,
     /// True if the recipient has muted the sender.
     is_muted: bool,
+}
+
+/// Why a message has no reply.
+#[derive(Clone, Copy)]
+enum EnqueueFailure {
+    Status(ItemStatus),
+    MemoryFull,
+}
+
+impl From<ProposalFailure> for EnqueueFailure {
+    fn from(failure: ProposalFailure) -> Self {
+        match failure {
+            ProposalFailure::MemoryFull => Self::MemoryFull,
+            other => Self::Status(other.into()),
+        }
+    }
 }
 
 impl Mailboxes {
@@ -43,7 +59,8 @@ impl Mailboxes {
         }
         self.held_removals.note_messages(request.items.iter().map(|it| convert::user_of(&it.to)));
 
-        let commands = request.items.into_iter().map(|item| self.build_enqueue(item));
+        let build = |item| self.build_enqueue(item).map_err(EnqueueFailure::Status);
+        let commands = request.items.into_iter().map(build);
         let proposal = BatchProposal::propose_to_working_shards(&self.replicas, commands);
         let replies = proposal.replies().await.into_call_replies()?;
 
@@ -96,7 +113,7 @@ impl EnqueueInFlight {
 
     fn build_result(
         &self,
-        reply: ItemReply,
+        reply: Result<Reply, EnqueueFailure>,
         shards: &ReplicasByShard,
         meta: &MetaState,
     ) -> EnqueueResult {
@@ -106,7 +123,9 @@ impl EnqueueInFlight {
                 count_kept_out("not_allowed");
                 v1::EnqueueRequest::status_only_result(ItemStatus::NotAllowed)
             }
-            other => v1::EnqueueRequest::status_only_result(status_of(&other)),
+            Ok(other) => v1::EnqueueRequest::status_only_result(status_of(&Ok(other))),
+            Err(EnqueueFailure::Status(status)) => v1::EnqueueRequest::status_only_result(status),
+            Err(EnqueueFailure::MemoryFull) => v1::EnqueueRequest::memory_full_result(),
         };
         result.is_muted = self.is_muted;
         // Only a message that is pushed needs its tag now.
@@ -170,5 +189,6 @@ fn enqueue_result(enqueued: EnqueueReply, meta: &MetaState) -> EnqueueResult {
         expires_at_ms: enqueued.expires_at_ms,
         franking_tag: bytes::Bytes::new(),
         is_muted: false,
+        is_memory_full: false,
     }
 }

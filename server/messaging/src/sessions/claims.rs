@@ -80,6 +80,7 @@ enum ClaimStage {
     /// The claim is overtaken, and a log entry has to keep its other attempts from running.
     Cancelling,
     Refused(ItemStatus),
+    MemoryFull,
     TabRefused(TabRefusal),
     /// The device has logged in again since the claim was made, or the claim's session has ended.
     Overtaken,
@@ -294,6 +295,10 @@ impl Sessions {
                     ClaimStage::Overtaken
                 }
                 Err(ProposalFailure::OutcomeUnknown) => ClaimStage::Unanswered,
+                Err(ProposalFailure::MemoryFull) => {
+                    recent.finish(item.fingerprints, None);
+                    ClaimStage::MemoryFull
+                }
                 refused => {
                     recent.finish(item.fingerprints, None);
                     ClaimStage::Refused(status_of(&refused.map_err(ItemStatus::from)))
@@ -413,6 +418,10 @@ impl ClaimStage {
         match self {
             Self::Unanswered | Self::Admitted | Self::Cancelling => {}
             Self::Refused(status) => result.set_status(status),
+            Self::MemoryFull => {
+                result.set_status(ItemStatus::Overloaded);
+                result.is_memory_full = true;
+            }
             Self::TabRefused(refusal) => {
                 result.set_status(ItemStatus::Invalid);
                 result.set_tab_refusal(refusal);

@@ -1,8 +1,7 @@
-//! Watches the real memory of this node and of the others (`docs/design/shard.md#values`).
+//! Watches the real memory of this node and of the others (`docs/design/shard.md#memory`).
 //!
-//! The result is the limit for the values of each shard, and whether values may grow at all. Only a leader uses
-//! it, and puts its decision into the log. So replicas agree even while their nodes know different
-//! figures.
+//! The result is how far each shard may grow. Only a leader uses it, before a command enters the log. So
+//! replicas agree even while their nodes know different figures.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -16,15 +15,16 @@ use switchboard_api::v1::{
 use switchboard_engine::{
     GroupId,
     internal::{
-        HandOverPhase, MachineMemory, MemorySample,
-        limits::{MEMORY_VALUES_MIN_DIVISOR, VALUE_MEMORY_BYTES_MAX},
+        Command, MachineMemory, MemorySample, StateMemory, limits::MEMORY_STATE_MIN_DIVISOR,
     },
 };
-use switchboard_raft::{Group, NodeId, NodeMemoryLimit};
+use switchboard_raft::Group;
 use switchboard_service::budget::ClientBudget;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
+    memory_alarm::{MemoryPressure, MemoryRefusal, RecentLows},
+    memory_allowance::measure_group,
     memory_shares::{GroupUsage, MemoryShares, list_holdings},
     peers::PeerNodes,
     replicas::Replicas,
@@ -37,52 +37,67 @@ const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause between these polls while a shard has little room, and has neighbours on other nodes.
 const MEMORY_TIGHT_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// While a shard has little room, its share lasts for this time, multiplied by the number of shards.
-const MEMORY_TIGHT_SHARE_AGE: Duration = Duration::from_micros(50);
+/// The allocator keeps the buffers of a burst for a moment. So a state within the default limit stops growing
+/// only when its process has been full for this time.
+const MEMORY_BURST_TIME: Duration = Duration::from_secs(2);
+/// A checkpoint or a snapshot keeps a copy of each user who changes meanwhile. So they do not yield to clients
+/// while the process uses more of its memory.
+const MEMORY_HURRY_PERCENT: u64 = 85;
+/// A refused value counts as a refusal for at most this time.
+const VALUE_REFUSAL_TIME: Duration = Duration::from_secs(60);
+/// How far the log time of a full shard may lag before the leader proposes a tick.
+const FULL_SHARD_TICK_MS: u64 = 1_000;
 
 /// Whether a split fits, but soon will not. It copies a shard of `shard_bytes`.
 fn is_last_chance_to_split(own: MemorySample, shard_bytes: u64) -> bool {
-    shard_bytes >= own.resident_bytes / MEMORY_VALUES_MIN_DIVISOR
+    shard_bytes >= own.resident_bytes / MEMORY_STATE_MIN_DIVISOR
         && own.exceeds(shard_bytes, limits::SPLIT_MEMORY_ALARM_PERCENT)
         && !own.exceeds(shard_bytes, limits::MEMORY_FULL_PERCENT)
 }
 
-/// What the memory of all nodes allows.
-#[derive(Clone)]
-pub(crate) struct MemoryAllowance {
-    pub(crate) shares: Arc<MemoryShares>,
-    /// A node with replicas has no memory for further values.
-    pub(crate) is_exhausted: bool,
-    /// When a write needs new shares. `None` if they last until the next sample.
-    expires_at: Option<Instant>,
+/// A value can be refused while some room is left, which is too small for it.
+#[derive(Clone, Copy)]
+struct RefusedValue {
+    at: Instant,
+    room_bytes: i64,
 }
 
 #[derive(Default)]
-struct KnownMemory {
-    own: MemorySample,
+struct OwnMemory {
+    sample: MemorySample,
+    /// Since when each sample has found the process exhausted.
+    exhausted_since: Option<Instant>,
     /// The most memory that the values on this node have taken since its start.
     value_bytes_peak: u64,
-    /// An estimate of the memory of the largest replica on this node.
+    /// The memory of the largest replica on this node.
     largest_shard_bytes: u64,
-    /// The memory of each node, as last heard. A node that is down has to fit its replicas later.
-    machines: BTreeMap<NodeId, Machine>,
-    /// The values of the groups on other nodes, as last heard.
-    reported_bytes: BTreeMap<GroupId, u64>,
-    /// The other nodes that were exhausted at the last poll.
-    exhausted: Vec<NodeId>,
+    refused_value: Option<RefusedValue>,
+    lows: RecentLows,
+}
+
+impl OwnMemory {
+    /// Returns true if the state must stop growing.
+    fn add_sample(&mut self, sample: MemorySample, now: Instant) -> bool {
+        self.sample = sample;
+        self.value_bytes_peak = self.value_bytes_peak.max(sample.value_bytes);
+        if !sample.is_exhausted() {
+            self.exhausted_since = None;
+            return false;
+        }
+        let default_bytes = sample.machine_bytes.map_or(0, MachineMemory::share_for_state);
+        let since = *self.exhausted_since.get_or_insert(now);
+        sample.state_bytes > default_bytes || now >= since + MEMORY_BURST_TIME
+    }
 }
 
 pub(crate) struct MemoryWatch {
     replicas: Arc<Replicas>,
     peers: Arc<PeerNodes>,
     machine: MachineMemory,
-    /// The configured limit for the values of all shards together, or 0.
-    pub(crate) configured_bytes_max: u64,
     /// Sized by the memory that the node has at its start.
     pub(crate) client_budget: Arc<ClientBudget>,
-    /// Neither lock is held during I/O, or together with the other.
-    known: Mutex<KnownMemory>,
-    allowance: Mutex<MemoryAllowance>,
+    /// The lock is not held during I/O, or together with another one.
+    own: Mutex<OwnMemory>,
 }
 
 fn new_client_budget(machine_bytes: Option<u64>) -> Arc<ClientBudget> {
@@ -108,111 +123,148 @@ impl MemoryWatch {
         machine: MachineMemory,
         configured_bytes_max: u64,
     ) -> Arc<Self> {
-        let shares = Arc::new(MemoryShares::undivided(VALUE_MEMORY_BYTES_MAX));
+        replicas.memory.reports.lock().configured_bytes_max = configured_bytes_max;
         let watch = Self {
             replicas: replicas.clone(),
             peers: peers.clone(),
             client_budget: new_client_budget(machine.total_bytes()),
             machine,
-            configured_bytes_max,
-            known: Mutex::default(),
-            allowance: Mutex::new(MemoryAllowance {
-                shares,
-                is_exhausted: false,
-                expires_at: None,
-            }),
+            own: Mutex::default(),
         };
         watch.sample_own_memory();
         Arc::new(watch)
     }
 
-    pub(crate) fn allowance(&self) -> MemoryAllowance {
-        let allowance = self.allowance.lock().clone();
-        let has_expired = allowance.expires_at.is_some_and(|at| at <= Instant::now());
-        if has_expired { self.divide_memory() } else { allowance }
-    }
-
     /// The memory of a group's values. Without a replica here, it is the last report of another node.
     pub(crate) fn used_bytes(&self, group: GroupId) -> u64 {
         let own = self.replicas.raft().group(group).filter(|replica| !replica.is_new());
-        let own_bytes = own.map(|replica| measure_values(&replica).bytes);
-        own_bytes.or_else(|| self.known.lock().reported_bytes.get(&group).copied()).unwrap_or(0)
+        let own_bytes = own.map(|replica| replica.shard().value_stats().memory_bytes);
+        let reported_bytes =
+            || Some(self.replicas.memory.reports.lock().usage.get(&group)?.value_bytes);
+        own_bytes.or_else(reported_bytes).unwrap_or(0)
     }
 
     /// The memory of this node. `None` if the system does not tell it.
     pub(crate) fn machine_bytes(&self) -> Option<u64> {
-        self.known.lock().own.machine_bytes
+        self.own.lock().sample.machine_bytes
     }
 
     /// The limit for the values of all replicas on this node.
     pub(crate) fn own_bytes_max(&self) -> u64 {
-        self.choose_limit(self.machine_bytes()).bytes_max
+        self.replicas.memory.reports.lock().own_limit().bytes_max
     }
 
-    /// The limit of a node with this memory, if it has the settings of this one.
-    fn choose_limit(&self, machine_bytes: Option<u64>) -> NodeMemoryLimit {
-        NodeMemoryLimit::new(machine_bytes, self.configured_bytes_max)
+    pub(crate) fn note_refused_value(&self) {
+        let shares = self.divide_memory();
+        let room_bytes = shares.state_growth_min.min(shares.value_growth_min);
+        self.own.lock().refused_value = Some(RefusedValue { at: Instant::now(), room_bytes });
     }
 
-    /// Whether the values of this node, or those of the cluster, have almost reached their limit.
-    pub(crate) fn is_near_limit(&self) -> bool {
-        self.divide_memory().shares.is_near_limit(self.replicas.node_id())
+    /// True while new data is refused. The alarm `memory` says why.
+    pub(crate) fn refuses_data(&self) -> bool {
+        self.find_refusal(&self.divide_memory()).is_some()
+    }
+
+    fn pressure(&self) -> MemoryPressure {
+        let shares = self.divide_memory();
+        let node_id = self.replicas.node_id();
+        let (groups, all_groups) = self.replicas.read_meta(|meta| {
+            let all_groups = meta.shard_groups().filter(|(shard, _)| meta.serves(*shard)).count();
+            (list_holdings(meta).get(&node_id).map_or(0, |groups| groups.len()), all_groups)
+        });
+        let own_limit = self.replicas.memory.reports.lock().own_limit();
+        let stored = self.replicas.shard_replicas().iter().map(|it| count_memory(it)).sum();
+        let refusal = self.find_refusal(&shares);
+        let own = self.own.lock();
+        MemoryPressure {
+            stored,
+            stored_bytes_max: own_limit.state_bytes_for(groups, all_groups.max(1)),
+            values_near_limit: shares.are_values_near_limit(node_id),
+            growth: own.lows.measure_growth(stored),
+            process: own.sample,
+            refusal,
+        }
+    }
+
+    fn find_refusal(&self, shares: &MemoryShares) -> Option<MemoryRefusal> {
+        let room_bytes = shares.state_growth_min.min(shares.value_growth_min);
+        let refuses_values = self.own.lock().refused_value.is_some_and(|refused| {
+            refused.at.elapsed() < VALUE_REFUSAL_TIME && room_bytes <= refused.room_bytes
+        });
+        if shares.is_exhausted {
+            Some(MemoryRefusal::Resident)
+        } else if shares.is_state_full() || (refuses_values && room_bytes < shares.value_growth_min)
+        {
+            Some(MemoryRefusal::State)
+        } else if refuses_values {
+            Some(MemoryRefusal::Values)
+        } else {
+            shares.are_marks_full().then_some(MemoryRefusal::Marks)
+        }
     }
 
     /// The bytes that this process uses, and those of its machine. 0 stands for unknown.
     pub(crate) fn usage(&self) -> (u64, u64) {
-        let own = self.known.lock().own;
+        let own = self.own.lock().sample;
         (own.resident_bytes, own.machine_bytes.unwrap_or(0))
     }
 
     /// Returns the peak of the values' memory. `value_bytes` may be newer than the last sample.
     pub(crate) fn update_value_peak(&self, value_bytes: u64) -> u64 {
-        let peak = &mut self.known.lock().value_bytes_peak;
+        let peak = &mut self.own.lock().value_bytes_peak;
         *peak = value_bytes.max(*peak);
         *peak
     }
 
     /// The answer to the poll of another node.
     pub(crate) fn report(&self) -> v1::MemoryResponse {
-        let describe = |group: &Arc<Group>| Replica {
-            group: group.id(),
-            value_bytes: measure_values(group).counted_bytes(),
+        let describe = |group: &Arc<Group>| {
+            let usage = measure_group(group);
+            Replica {
+                group: group.id(),
+                value_bytes: usage.counted_value_bytes(),
+                other_bytes: usage.counted_other_bytes(),
+            }
         };
         let replicas = self.replicas.shard_replicas().iter().map(describe).collect();
-        let known = self.known.lock();
-        let machines = known.machines.values().copied().collect();
-        v1::MemoryResponse { machines, is_exhausted: known.own.is_exhausted(), replicas }
+        let reports = self.replicas.memory.reports.lock();
+        let machines = reports.machines.values().copied().collect();
+        v1::MemoryResponse { machines, is_exhausted: reports.is_exhausted, replicas }
     }
 
-    /// The name and the text of an alarm, if the memory of this node is short.
-    pub(crate) fn alarm(&self) -> Option<(&'static str, String)> {
-        let KnownMemory { own, largest_shard_bytes, .. } = *self.known.lock();
-        let used = own.resident_bytes >> 20;
-        let total = own.machine_bytes? >> 20;
-        let usage = format!("this node uses {used} of its {total} MiB of memory");
-        if own.is_almost_full() {
-            let effect = if own.is_exhausted() { ", so values cannot grow" } else { "" };
-            Some((alarm::MEMORY, format!("{usage}{effect}: give it more, or delete data")))
-        } else if is_last_chance_to_split(own, largest_shard_bytes)
-            && self.replicas.active_split().is_none()
+    /// The names and the texts of the alarms about the memory of stored data.
+    pub(crate) fn alarms(&self) -> impl Iterator<Item = (&'static str, String)> + use<> {
+        let shortage = self.pressure().explain().map(|text| (alarm::MEMORY, text));
+        let split = self.explain_last_split().map(|text| (alarm::SPLIT_MEMORY, text));
+        shortage.into_iter().chain(split)
+    }
+
+    fn explain_last_split(&self) -> Option<String> {
+        let OwnMemory { sample: own, largest_shard_bytes, .. } = *self.own.lock();
+        if !is_last_chance_to_split(own, largest_shard_bytes)
+            || self.replicas.active_split().is_some()
         {
-            let text = format!(
-                "{usage}, and soon has no room for the copy that a split needs: to grow beyond these \
-                 machines, run `switchboard shard split` now"
-            );
-            Some((alarm::SPLIT_MEMORY, text))
-        } else {
-            None
+            return None;
         }
+        Some(format!(
+            "this node uses {} of its {} MiB of memory, and soon has no room for the copy that a split \
+             needs: to grow beyond these machines, run `switchboard shard split` now",
+            own.resident_bytes >> 20,
+            own.machine_bytes? >> 20
+        ))
     }
 
-    /// Keeps the allowance up to date. Does not return.
+    /// Keeps the shares up to date. Does not return.
     pub(crate) async fn run(self: Arc<Self>) {
         let sample = async {
+            let budget = self.replicas.raft().log().budget();
             loop {
+                let is_short = self.own.lock().sample.exceeds(0, MEMORY_HURRY_PERCENT);
+                let _hurry = is_short.then(|| budget.hurry());
                 sleep(MEMORY_CHECK_INTERVAL).await;
                 // These files are in the system's memory, so reading them waits for no disk.
                 self.sample_own_memory();
+                self.tick_full_shards();
             }
         };
         let poll = async {
@@ -226,7 +278,7 @@ impl MemoryWatch {
 
     fn choose_poll_interval(&self) -> Duration {
         let has_all_shards = self.replicas.shard_table().iter().all(Option::is_some);
-        if self.allowance.lock().shares.is_tight && !has_all_shards {
+        if !has_all_shards && self.replicas.memory_shares().is_tight {
             MEMORY_TIGHT_POLL_INTERVAL
         } else {
             MEMORY_POLL_INTERVAL
@@ -234,60 +286,46 @@ impl MemoryWatch {
     }
 
     fn sample_own_memory(&self) {
-        let replicas = self.replicas.shard_replicas();
-        let value_bytes = replicas.iter().map(|it| it.shard().value_stats().memory_bytes).sum();
-        let largest_shard_bytes = replicas.iter().map(|it| estimate_memory(it)).max().unwrap_or(0);
-        let own = self.machine.sample(value_bytes);
-        let own_machine = Machine {
-            node_id: self.replicas.node_id(),
-            memory_bytes: own.machine_bytes.unwrap_or(0),
-            value_bytes_max: self.choose_limit(own.machine_bytes).bytes_max,
-        };
-        let mut known = self.known.lock();
-        known.own = own;
-        known.value_bytes_peak = known.value_bytes_peak.max(value_bytes);
-        known.largest_shard_bytes = largest_shard_bytes;
-        // A release before 0.6.0 would take a memory of 0 for true.
-        known.machines.extend(own.machine_bytes.map(|_| (own_machine.node_id, own_machine)));
-        drop(known);
+        let replicas =
+            Vec::from_iter(self.replicas.shard_replicas().iter().map(|it| it.shard().memory()));
+        let stored: StateMemory = replicas.iter().copied().sum();
+        let sample = self.machine.sample(stored.total(), stored.values);
+        let mut own = self.own.lock();
+        let is_exhausted = own.add_sample(sample, Instant::now());
+        own.lows.add_sample(stored, Instant::now());
+        own.largest_shard_bytes = replicas.iter().map(|it| it.total()).max().unwrap_or(0);
+        drop(own);
+
+        let mut reports = self.replicas.memory.reports.lock();
+        reports.is_exhausted = is_exhausted;
+        reports.own_machine_bytes = sample.machine_bytes;
+        if let Some(memory_bytes) = sample.machine_bytes {
+            let node_id = self.replicas.node_id();
+            let value_bytes_max = reports.own_limit().bytes_max;
+            reports.machines.insert(node_id, Machine { node_id, memory_bytes, value_bytes_max });
+        }
+        drop(reports);
         self.divide_memory();
     }
 
-    fn divide_memory(&self) -> MemoryAllowance {
-        let (shards, holdings) = self.replicas.read_meta(|it| (it.shards(), list_holdings(it)));
-        let known = self.known.lock();
-        let is_exhausted = known.own.is_exhausted() || !known.exhausted.is_empty();
-        let own_limit = self.choose_limit(known.own.machine_bytes);
-        let limit_of = |machine: &Machine| {
-            let assumed = self.choose_limit(Some(machine.memory_bytes));
-            match machine.value_bytes_max {
-                0 => assumed,
-                bytes_max => NodeMemoryLimit { bytes_max, ..assumed },
-            }
-        };
-        let mut node_limits =
-            BTreeMap::from_iter(known.machines.iter().map(|(id, it)| (*id, limit_of(it))));
-        node_limits.insert(self.replicas.node_id(), own_limit);
-        let to_usage = |(&group, &bytes)| (group, GroupUsage { bytes, has_both_halves: false });
-        let mut usage = BTreeMap::from_iter(known.reported_bytes.iter().map(to_usage));
-        drop(known);
-        // A replica that is being filled does not show the size of its shard yet.
-        let whole = self.replicas.shard_replicas().into_iter().filter(|group| !group.is_new());
-        usage.extend(whole.map(|group| (group.id(), measure_values(&group))));
+    fn divide_memory(&self) -> Arc<MemoryShares> {
+        self.replicas.memory.divide(self.replicas.raft())
+    }
 
-        let is_configured = self.configured_bytes_max != 0;
-        let shares = MemoryShares::divide(
-            own_limit.bytes_max,
-            is_configured,
-            &node_limits,
-            &holdings,
-            &usage,
-        );
-        let age_max = MEMORY_TIGHT_SHARE_AGE * shards;
-        let expires_at = shares.is_tight.then(|| Instant::now() + age_max);
-        let allowance = MemoryAllowance { shares: Arc::new(shares), is_exhausted, expires_at };
-        self.allowance.lock().clone_from(&allowance);
-        allowance
+    /// Only an entry forgets old message ids, and a full shard may get none.
+    fn tick_full_shards(&self) {
+        if self.find_refusal(&self.replicas.memory_shares()).is_none() {
+            return;
+        }
+        for group in self.replicas.shard_replicas() {
+            let is_due = group.is_leader()
+                && group.shard().memory().message_ids > 0
+                && group.shard().log_time_ms() + FULL_SHARD_TICK_MS <= group.log_time_now_ms();
+            if is_due {
+                // The next sample repeats a tick that has failed.
+                drop(group.propose(vec![Command::Tick]));
+            }
+        }
     }
 
     async fn poll_other_nodes(&self) {
@@ -299,31 +337,32 @@ impl MemoryWatch {
             Some((node, timeout(MEMORY_POLL_INTERVAL, response).await.ok()?.ok()?))
         });
         let responses = join_all(polls).await;
-        let mut known = self.known.lock();
-        known.exhausted.clear();
-        let mut reported_bytes = BTreeMap::new();
+        let mut reports = self.replicas.memory.reports.lock();
+        reports.is_other_exhausted = false;
+        let mut usage = BTreeMap::<GroupId, GroupUsage>::new();
         for (node, response) in responses.into_iter().flatten() {
-            known.exhausted.extend(response.is_exhausted.then_some(node));
+            reports.is_other_exhausted |= response.is_exhausted;
             for machine in response.machines {
                 // What a node says of another one may be older than what this node has heard.
-                if machine.node_id == node || !known.machines.contains_key(&machine.node_id) {
-                    known.machines.insert(machine.node_id, machine);
+                if machine.node_id == node || !reports.machines.contains_key(&machine.node_id) {
+                    reports.machines.insert(machine.node_id, machine);
                 }
             }
-            for Replica { group, value_bytes } in response.replicas {
-                let largest = reported_bytes.entry(group).or_insert(value_bytes);
-                *largest = value_bytes.max(*largest);
+            for Replica { group, value_bytes, other_bytes } in response.replicas {
+                let largest = usage.entry(group).or_default();
+                largest.value_bytes = largest.value_bytes.max(value_bytes);
+                largest.other_bytes = largest.other_bytes.max(other_bytes);
             }
         }
-        known.reported_bytes.extend(reported_bytes);
-        known.machines.retain(|node, _| members.iter().any(|it| it.node_id == *node));
+        reports.usage.extend(usage);
+        reports.machines.retain(|node, _| members.iter().any(|it| it.node_id == *node));
     }
 
     /// Frees the memory that removed values have left between the others. Does not return.
     async fn defragment_when_due(&self) {
         loop {
             sleep(MEMORY_CHECK_INTERVAL).await;
-            let own = self.known.lock().own;
+            let own = self.own.lock().sample;
             let mut replicas = self.replicas.shard_replicas();
             // A trim makes further holes until it ends.
             replicas.retain(|it| own.is_almost_full() || it.shard().hand_over().is_none());
@@ -342,18 +381,10 @@ impl MemoryWatch {
     }
 }
 
-fn measure_values(group: &Group) -> GroupUsage {
-    let hand_over = group.shard().hand_over().filter(|it| !it.is_move());
-    GroupUsage {
-        bytes: group.shard().value_stats().memory_bytes,
-        has_both_halves: hand_over.is_some_and(|it| it.phase != HandOverPhase::Copying),
-    }
-}
-
-/// The memory that a replica needs. Only its checkpoint tells the size of a shard with messages.
-#[must_use]
-pub fn estimate_memory(replica: &Group) -> u64 {
-    replica.shard().value_stats().memory_bytes.max(replica.shard().checkpoint_file_bytes())
+/// What a replica counts against the limit of its node.
+fn count_memory(replica: &Group) -> StateMemory {
+    let stored = replica.shard().memory();
+    if measure_group(replica).has_both_halves { stored.halved() } else { stored }
 }
 
 #[cfg(test)]
@@ -361,6 +392,22 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn a_burst_that_fills_the_process_for_a_moment_stops_no_state_within_its_limit() {
+        let start = Instant::now();
+        let mut own = OwnMemory::default();
+        let mut stops = |at_ms, resident_mib: u64, state_mib: u64| {
+            let mut sample = MemorySample::default();
+            sample.machine_bytes = Some(1_000 * MIB);
+            sample.resident_bytes = resident_mib * MIB;
+            sample.state_bytes = state_mib * MIB;
+            own.add_sample(sample, start + Duration::from_millis(at_ms))
+        };
+        assert!(!stops(0, 950, 500) && !stops(1_900, 950, 500) && !stops(2_000, 600, 500));
+        assert!(!stops(2_100, 950, 500) && stops(4_100, 950, 500));
+        assert!(!stops(4_200, 890, 800) && stops(4_300, 910, 800));
+    }
 
     #[test]
     fn the_alarm_for_a_split_comes_while_a_copy_of_the_largest_shard_fits() {

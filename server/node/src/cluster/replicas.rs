@@ -20,7 +20,11 @@ use switchboard_raft::{Consistency, Group, Node, NodeId, Transport as _, shard_o
 use tonic::Status;
 
 use self::activity::ActivityHistory;
-use super::peers::{PeerNodes, claims::OwnCluster};
+use super::{
+    memory_allowance::MemoryAllowance,
+    memory_shares::MemoryShares,
+    peers::{PeerNodes, claims::OwnCluster},
+};
 use crate::{errors, limits};
 
 /// A group may be without a leader for at least this many election timeouts.
@@ -31,6 +35,7 @@ pub struct Replicas {
     peers: Arc<PeerNodes>,
     raft: Node,
     activity: Arc<ActivityHistory>,
+    pub(super) memory: MemoryAllowance,
     scan_threads: Arc<tokio::sync::Semaphore>,
     /// When a client has last presented an unknown API key. The lock is held for one access.
     pub(crate) unknown_key_at: parking_lot::Mutex<Option<Instant>>,
@@ -43,6 +48,7 @@ impl Replicas {
             scan_threads: Arc::new(tokio::sync::Semaphore::new(limits::SCAN_THREADS_MAX)),
             unknown_key_at: parking_lot::Mutex::default(),
             raft,
+            memory: MemoryAllowance::default(),
             activity: Arc::new(ActivityHistory::new(Instant::now())),
         });
         // The replicas hold the peers, so a strong reference would keep both alive.
@@ -454,6 +460,20 @@ impl Replicas {
     /// Whether the disk has only its reserve left, or less.
     pub fn is_disk_almost_full(&self) -> bool {
         self.raft.log().space().level != SpaceLevel::Ample
+    }
+
+    /// How far each shard may grow in memory.
+    pub(crate) fn memory_shares(&self) -> Arc<MemoryShares> {
+        self.memory.shares(&self.raft)
+    }
+
+    /// Fails if the memory of the nodes is too full for a command that no batch admits.
+    pub fn check_memory(&self, group: &Group, command: &Command) -> Result<(), Status> {
+        if group.shard().admits(command, self.memory_shares().levels(group.id())) {
+            return Ok(());
+        }
+        proposals::count_memory_refusal();
+        Err(errors::memory_full())
     }
 
     /// False if the shard of a command is known to refuse it for lack of disk space.

@@ -52,7 +52,9 @@ impl From<ProposalFailure> for ValueCallError {
         match failure {
             ProposalFailure::OutcomeUnknown => Self::OutcomeUnknown,
             ProposalFailure::Refused(CommandStatus::Unavailable) => Self::NoLeader,
-            ProposalFailure::Refused(CommandStatus::Overloaded) => Self::Overloaded,
+            ProposalFailure::Refused(CommandStatus::Overloaded) | ProposalFailure::MemoryFull => {
+                Self::Overloaded
+            }
             ProposalFailure::Refused(CommandStatus::TooLarge) => Self::TooLarge,
             ProposalFailure::Refused(_) => Self::Invalid,
         }

@@ -208,7 +208,7 @@ impl StepRouter {
         steps: Arc<dyn ClientSteps>,
         tickets: StepTickets,
     ) -> impl Future<Output = (StepAnswer, StepCounts)> + use<> {
-        let memory_bytes_max = self.memory.allowance().bytes_max(group.id());
+        let memory_bytes_max = self.replicas.memory_shares().value_bytes_max(group.id());
         let request = StepRequest { steps: steps.clone(), tickets, memory_bytes_max };
         let router = self.clone();
         let answer = group.run_steps(request);

@@ -5,8 +5,8 @@
 //! proposal fails with an error that permits a retry, all its commands fail. So no later item
 //! succeeds while an earlier one must be retried.
 //!
-//! A command that is invalid, or that the disks have no room for, stays out of the proposal. So it fails
-//! alone.
+//! A command that is invalid, or that the disks or the memory have no room for, stays out of the proposal.
+//! So it fails alone.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +20,7 @@ use futures::{FutureExt as _, future::MaybeDone};
 use switchboard_api::v1::ItemStatus;
 use switchboard_engine::{
     CommandStatus, GroupId, MessageKind,
-    internal::{Command, FORMAT_OLDEST_SERVED, RaiseFormat, Reply, ValueKey},
+    internal::{Command, FORMAT_OLDEST_SERVED, MemoryLevels, RaiseFormat, Reply, ValueKey},
 };
 use switchboard_raft::{
     Group, OverloadReason, Overloaded, PendingReplies, ProposeError, limits::OVERLOADED_RETRY_MAX,
@@ -40,6 +40,8 @@ const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub enum ProposalFailure {
     /// The command has had no effect.
     Refused(CommandStatus),
+    /// The command would make the state grow beyond its memory limit. It has had no effect.
+    MemoryFull,
     OutcomeUnknown,
 }
 
@@ -65,15 +67,30 @@ impl From<ProposalFailure> for ItemStatus {
     fn from(failure: ProposalFailure) -> Self {
         match failure {
             ProposalFailure::Refused(status) => errors::item_status(status),
+            ProposalFailure::MemoryFull => Self::Overloaded,
             ProposalFailure::OutcomeUnknown => Self::Unavailable,
         }
     }
 }
 
-/// Picks out the commands that would make a whole proposal fail.
+/// What a command lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Shortage {
+    Disk,
+    Memory,
+}
+
+pub(super) fn count_memory_refusal() {
+    metrics::counter!("switchboard_store_memory_full_total").increment(1);
+}
+
+/// Picks out the commands that would make a whole proposal fail, or the memory overflow.
 #[derive(Default)]
 struct CommandAdmission {
-    refusal: Option<Overloaded>,
+    /// Of the last refused command.
+    shortage: Option<Shortage>,
+    /// If true, the call must not fail as a whole, which would hide this answer.
+    has_dropped_receipt: bool,
     /// A refused write may be repeated, so no later write of its key may overtake it.
     refused_keys: BTreeSet<ValueKey>,
     /// The same holds for the messages to one user.
@@ -81,26 +98,61 @@ struct CommandAdmission {
 }
 
 impl CommandAdmission {
-    fn check(&mut self, group: &Group, command: &Command) -> Result<(), ProposalFailure> {
+    fn check(
+        &mut self,
+        group: &Group,
+        command: &Command,
+        levels: MemoryLevels,
+    ) -> Result<(), ProposalFailure> {
         command.check().map_err(ProposalFailure::Refused)?;
-        self.admit(command, group.has_room_for(command))
+        // A follower refuses for another reason, and the leader may know more.
+        let shortage = if !group.shard().admits(command, levels) && group.is_leader() {
+            count_memory_refusal();
+            Some(Shortage::Memory)
+        } else if !group.has_room_for(command) {
+            Some(Shortage::Disk)
+        } else {
+            None
+        };
+        self.admit(command, shortage)
     }
 
-    fn admit(&mut self, command: &Command, has_room: bool) -> Result<(), ProposalFailure> {
+    fn admit(
+        &mut self,
+        command: &Command,
+        shortage: Option<Shortage>,
+    ) -> Result<(), ProposalFailure> {
         let keys = || command.value_writes().iter().map(|write| &write.key);
         // A receipt has no order with messages, and is needed to make room.
         let content = command.message().filter(|message| message.kind == MessageKind::Content);
         let recipient = content.map(|message| &message.to_user);
         let would_overtake = keys().any(|key| self.refused_keys.contains(key))
             || recipient.is_some_and(|user| self.refused_recipients.contains(user));
-        if has_room && !would_overtake {
-            return Ok(());
+        let earlier_shortage = if would_overtake { self.shortage } else { None };
+        let Some(shortage) = shortage.or(earlier_shortage) else { return Ok(()) };
+        // A gateway removes a message only after its receipt has a final answer. So a receipt that must wait
+        // for memory could keep that memory from becoming free.
+        if shortage == Shortage::Memory && command.message().is_some() && content.is_none() {
+            self.has_dropped_receipt = true;
+            return Err(ProposalFailure::Refused(CommandStatus::MailboxFull));
         }
         self.refused_keys.extend(keys().cloned());
         self.refused_recipients.extend(recipient.cloned());
+        self.shortage = Some(shortage);
+        Err(match shortage {
+            Shortage::Disk => ProposalFailure::OVERLOADED,
+            Shortage::Memory => ProposalFailure::MemoryFull,
+        })
+    }
+
+    fn describe_shortage(&self) -> Option<Status> {
         let reason = OverloadReason::DiskReserve;
-        self.refusal = Some(Overloaded { retry_after: OVERLOADED_RETRY_MAX, reason });
-        Err(ProposalFailure::OVERLOADED)
+        self.shortage.map(|shortage| match shortage {
+            Shortage::Disk => {
+                errors::overloaded(Overloaded { retry_after: OVERLOADED_RETRY_MAX, reason })
+            }
+            Shortage::Memory => errors::memory_full(),
+        })
     }
 }
 
@@ -203,6 +255,7 @@ impl<E: From<ProposalFailure> + Clone> BatchProposal<E> {
         // reallocate.
         let capacity = items.size_hint().0 * 5 / 4 / shards.len().max(1) + 1;
         let mut admission = CommandAdmission::default();
+        let memory = replicas.memory_shares();
         for item in items {
             let position = replies.len();
             // For a valid item, this is a placeholder until its reply arrives.
@@ -215,7 +268,7 @@ impl<E: From<ProposalFailure> + Clone> BatchProposal<E> {
             let Some(user) = replicas.route_command(&command) else { continue };
             // During a split, two shards have one group, and their commands keep their order.
             let Some(Some(group)) = shards.get(shard_of(user, count) as usize) else { continue };
-            if let Err(failure) = admission.check(group, &command) {
+            if let Err(failure) = admission.check(group, &command, memory.levels(group.id())) {
                 replies[position] = Err(failure.into());
                 continue;
             }
@@ -233,7 +286,7 @@ impl<E: From<ProposalFailure> + Clone> BatchProposal<E> {
             started: wait_max.is_zero().then(Instant::now),
             activity: replicas.activity.clone(),
         };
-        let mut refused = admission.refusal;
+        let mut refused = None::<Overloaded>;
         for (group, positions, commands) in by_group.into_values() {
             if batch.gives_up_on(group) || !has_served_format(replicas, group) {
                 fail_items(&mut batch.replies, &positions, |_| ProposalFailure::UNAVAILABLE);
@@ -256,8 +309,8 @@ impl<E: From<ProposalFailure> + Clone> BatchProposal<E> {
                 }
             }
         }
-        if batch.proposals.is_empty() {
-            batch.refusal = refused.map(errors::overloaded);
+        if batch.proposals.is_empty() && !admission.has_dropped_receipt {
+            batch.refusal = admission.describe_shortage().or(refused.map(errors::overloaded));
         }
         batch
     }
@@ -394,15 +447,30 @@ mod tests {
     }
 
     #[test]
+    fn a_receipt_beyond_the_reserve_of_memory_gets_a_final_answer() {
+        let [Command::Enqueue(message), content, _] = commands_with_message("bob") else {
+            panic!()
+        };
+        let receipt = Command::Enqueue(Enqueue { kind: MessageKind::Receipt, ..message });
+        let mut admission = CommandAdmission::default();
+        let mut admit =
+            |command, shortage| admission.admit(command, shortage).map_err(ItemStatus::from);
+        assert_eq!(admit(&content, Some(Shortage::Memory)), Err(ItemStatus::Overloaded));
+        assert_eq!(admit(&receipt, None), Ok(()));
+        assert_eq!(admit(&receipt, Some(Shortage::Memory)), Err(ItemStatus::MailboxFull));
+        assert!(admission.has_dropped_receipt);
+    }
+
+    #[test]
     fn no_message_overtakes_one_that_had_no_room() {
         for refused in commands_with_message("bob") {
             let mut admission = CommandAdmission::default();
-            assert!(admission.admit(&refused, false).is_err());
+            assert!(admission.admit(&refused, Some(Shortage::Disk)).is_err());
             for later in commands_with_message("bob") {
-                assert!(admission.admit(&later, true).is_err(), "{later:?} after {refused:?}");
+                assert!(admission.admit(&later, None).is_err(), "{later:?} after {refused:?}");
             }
             for other in commands_with_message("carol") {
-                assert!(admission.admit(&other, true).is_ok());
+                assert!(admission.admit(&other, None).is_ok());
             }
         }
     }
