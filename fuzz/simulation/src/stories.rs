@@ -9,6 +9,7 @@
 mod back_end;
 mod campaign_clients;
 mod devices;
+mod full_memory;
 mod large_steps;
 mod operator;
 mod own_gateway;
@@ -104,6 +105,7 @@ pub(crate) const STORIES: &[Story] = &[
     story!("cluster-loses-its-majority", Side, Outside, two_clusters::leave_after_outage),
     story!("elections-beside-another-cluster", Side, Outside, two_clusters::stay_during_elections),
     story!("empty-node-answers-first", Side, Outside, two_clusters::return_from_empty_cluster),
+    story!("backlog-fills-the-memory", Side, Outside, full_memory::fill_and_drain),
 ];
 
 /// Begins short stories until `end`, and returns when all stories are over.

@@ -24,6 +24,7 @@ const READ_PAUSE: Duration = Duration::from_millis(100);
 /// Dropping this value kills the nodes.
 pub(super) struct SideCluster {
     pub(super) name: &'static str,
+    system_root: &'static str,
     disks: BTreeMap<Host, NodeDisk>,
     running: BTreeMap<Host, JoinHandle<Result<()>>>,
 }
@@ -31,8 +32,17 @@ pub(super) struct SideCluster {
 impl SideCluster {
     /// Founds a cluster on empty disks, and returns when it serves.
     pub(super) async fn found(name: &'static str, hosts: &[Host]) -> Result<Self> {
+        Self::found_on("/", name, hosts).await
+    }
+
+    /// Like [`Self::found`], on machines whose memory is described below `system_root`.
+    pub(super) async fn found_on(
+        system_root: &'static str,
+        name: &'static str,
+        hosts: &[Host],
+    ) -> Result<Self> {
         let disks = hosts.iter().map(|host| (*host, NodeDisk::new())).collect();
-        let mut cluster = Self { name, disks, running: BTreeMap::new() };
+        let mut cluster = Self { name, system_root, disks, running: BTreeMap::new() };
         cluster.start(hosts);
         let values = connect_to(hosts).values();
         let write_name = async {
@@ -48,7 +58,7 @@ impl SideCluster {
         let founders = Vec::from_iter(self.disks.keys().copied());
         for &host in hosts {
             let config = configure_node(host, &founders, 1);
-            let node = run_node(config, self.disks[&host].clone(), pending());
+            let node = run_node(config, self.disks[&host].clone(), self.system_root, pending());
             self.running.insert(host, start_runtime(host).spawn(node));
         }
     }
