@@ -131,17 +131,17 @@ impl ChatStreams {
     }
 
     /// True if a chat process wants to know when a device waits for another user's keys.
-    pub(crate) fn wants_connection_reports(&self) -> bool {
-        self.streams.read().iter().any(|stream| stream.wants_connection_reports())
+    pub(crate) fn wants_key_waits(&self) -> bool {
+        self.streams.read().iter().any(|stream| stream.wants_key_waits())
     }
 
     /// Reports waits for keys to a chat process that has asked for them. Empties
     /// `changes`, or returns false if the process cannot take the reports now. All reports go to
     /// the same process as long as it lives, so they keep their order.
-    pub(crate) fn report_connection_changes(&self, changes: &mut Vec<ConnectionChange>) -> bool {
+    pub(crate) fn report_key_waits(&self, changes: &mut Vec<ConnectionChange>) -> bool {
         let streams = self.streams.read();
-        match streams.iter().find(|stream| stream.wants_connection_reports()) {
-            Some(stream) => stream.report_connection_changes(changes),
+        match streams.iter().find(|stream| stream.wants_key_waits()) {
+            Some(stream) => stream.report_key_waits(changes),
             None => {
                 changes.clear();
                 true

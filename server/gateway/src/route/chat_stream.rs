@@ -65,7 +65,7 @@ pub(crate) struct ChatStream {
     /// Notified when the answer to a direct receipt begins to wait.
     answer_queued: Notify,
     /// True if this stream's chat process wants to know when a device waits for keys.
-    wants_connection_reports: AtomicBool,
+    wants_key_waits: AtomicBool,
 }
 
 impl ChatStream {
@@ -79,7 +79,7 @@ impl ChatStream {
             is_live: AtomicBool::default(),
             delay: RouteDelay::new(now()),
             answer_queued: Notify::new(),
-            wants_connection_reports: AtomicBool::default(),
+            wants_key_waits: AtomicBool::default(),
         }
     }
 
@@ -96,8 +96,8 @@ impl ChatStream {
         self.target.local.as_ref().map(|(_, event_loop)| *event_loop)
     }
 
-    pub(crate) fn wants_connection_reports(&self) -> bool {
-        self.wants_connection_reports.load(Ordering::Relaxed)
+    pub(crate) fn wants_key_waits(&self) -> bool {
+        self.wants_key_waits.load(Ordering::Relaxed)
     }
 
     /// Queues a batch. If the stream cannot take the batch, its items get their reply before this
@@ -157,8 +157,8 @@ impl ChatStream {
     }
 
     /// Queues a report of waits for keys. Returns false if the stream cannot take it now.
-    pub(crate) fn report_connection_changes(&self, changes: &mut Vec<ConnectionChange>) -> bool {
-        self.source.with_queue(|queue| queue.report_connection_changes(changes))
+    pub(crate) fn report_key_waits(&self, changes: &mut Vec<ConnectionChange>) -> bool {
+        self.source.with_queue(|queue| queue.report_key_waits(changes))
     }
 
     /// Connects, and reconnects until the target is stopped. Calls `on_break` each time an open
@@ -186,7 +186,7 @@ impl ChatStream {
     /// Fails the items of a stream that has ended. If it was open, calls `on_break` and returns true.
     pub(super) fn close(&self, on_break: impl Fn()) -> bool {
         let was_live = self.is_live.swap(false, Ordering::AcqRel);
-        self.wants_connection_reports.store(false, Ordering::Relaxed);
+        self.wants_key_waits.store(false, Ordering::Relaxed);
         if was_live {
             on_break();
         }
@@ -233,7 +233,7 @@ impl ChatStream {
 
     fn handle_response(&self, response: &RouteResponse) {
         if response.wants_connections {
-            self.wants_connection_reports.store(true, Ordering::Relaxed);
+            self.wants_key_waits.store(true, Ordering::Relaxed);
         }
         let replies = self.source.with_queue(|queue| {
             let replies = queue.complete(response);

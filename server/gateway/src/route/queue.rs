@@ -196,10 +196,7 @@ impl RouteQueue {
 
     /// Moves `changes` into the report for the next request. Reports get no reply. Returns false if
     /// the queue is closed or still holds the previous report.
-    pub(super) fn report_connection_changes(
-        &mut self,
-        changes: &mut Vec<ConnectionChange>,
-    ) -> bool {
+    pub(super) fn report_key_waits(&mut self, changes: &mut Vec<ConnectionChange>) -> bool {
         let has_room = self.is_open && self.connection_changes.is_empty();
         if has_room {
             self.connection_changes = std::mem::take(changes);

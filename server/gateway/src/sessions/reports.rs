@@ -45,7 +45,7 @@ impl ChatReports {
     /// reports. The device polls for the keys, so each pair of users is reported at most once per
     /// [`KEY_WAIT_REPORT_INTERVAL_MS`].
     pub(crate) fn report_wait_for_keys(&self, device: DeviceRef, waits_for_user: Bytes) {
-        if !self.chats.wants_connection_reports() {
+        if !self.chats.wants_key_waits() {
             return;
         }
         let at_ms = unix_ms();
@@ -70,7 +70,7 @@ impl ChatReports {
 async fn send_reports(reports: &mut mpsc::Receiver<ConnectionChange>, chats: &ChatStreams) {
     let mut batch = Vec::new();
     while reports.recv_many(&mut batch, ROUTE_ITEMS_MAX).await > 0 {
-        while !chats.report_connection_changes(&mut batch) {
+        while !chats.report_key_waits(&mut batch) {
             sleep(RETRY_MIN).await;
         }
     }

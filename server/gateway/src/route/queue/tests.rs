@@ -189,9 +189,9 @@ fn waits_for_keys_are_reported_without_waiting_for_a_reply() {
     let mut queue = RouteQueue::default();
     let wait = ConnectionChange { waits_for_user: "bob".into(), ..ConnectionChange::default() };
     let mut changes = vec![wait.clone()];
-    assert!(!queue.report_connection_changes(&mut changes), "closed");
+    assert!(!queue.report_key_waits(&mut changes), "closed");
     queue.open();
-    assert!(queue.report_connection_changes(&mut changes) && changes.is_empty());
+    assert!(queue.report_key_waits(&mut changes) && changes.is_empty());
     assert_eq!(queue.next_request().unwrap().connections, [wait]);
     assert!(queue.waiting_since().is_none() && queue.next_request().is_none());
 }
