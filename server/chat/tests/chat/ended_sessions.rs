@@ -1,25 +1,33 @@
 //! Wake-ups for sessions that end with a message unread, and the event `message_stored`. The devices are
 //! at a gateway that only calls the store.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, SystemTime},
+};
 
 use switchboard_api::{
-    silent_message,
+    reasons, silent_message,
     v1::{
-        AccessEntry, BeginSplitRequest, ChangeAccessRequest, DeviceRef, ItemStatus, ack_request,
-        change_access_request, claim_request, enqueue_request, message::Kind, release_request,
+        AccessEntry, BeginSplitRequest, ChangeAccessRequest, ChangeCellsRequest, DeviceRef,
+        ItemStatus, ack_request, change_access_request,
+        change_cells_request::{Add, Change, Move, Settings},
+        claim_request, enqueue_request,
+        message::Kind,
+        release_request,
     },
 };
-use switchboard_chat::{ChatConfig, ChatServer, PushConfig};
-use switchboard_sdk::Lease;
-use switchboard_store::StoreServer;
+use switchboard_chat::{ChatConfig, ChatServer, EventsConfig, PushConfig};
+use switchboard_harness::with_timeout;
+use switchboard_sdk::{Error, Lease, directory::Connection};
+use switchboard_store::{StoreConfig, StoreServer};
 use tokio::time::sleep;
 
 use crate::{
     connection_events::EventCluster,
     gateway::device,
-    in_process::{chat_config, start_chat},
-    receiver::{WebhookReceiver, WebhookRequest},
+    in_process::{chat_config, single_store_config, start_chat, start_store},
+    receiver::{WebhookAnswer, WebhookReceiver, WebhookRequest},
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
@@ -60,8 +68,7 @@ fn list_phones<S: ToString>(users: impl IntoIterator<Item = S>) -> DeviceSet {
 }
 
 impl EventCluster {
-    /// Returns when every node knows the chat process.
-    async fn start_waking_chat(&self, webhook: &WebhookReceiver) -> ChatServer {
+    fn configure_waking_chat(&self, webhook: &WebhookReceiver) -> ChatConfig {
         let push = PushConfig {
             webhook: Some(webhook.url()),
             webhook_secret_file: Some(self.data.path().join("secret")),
@@ -70,14 +77,41 @@ impl EventCluster {
             ..PushConfig::default()
         };
         let config = chat_config(self.addresses[0].parse().unwrap(), "chat-1");
-        let (chat, _) =
-            start_chat(ChatConfig { store: self.addresses.clone(), push, ..config }).await;
-        for store in &self.stores {
-            while store.messaging().chats.choose_addresses().is_empty() {
+        ChatConfig { store: self.addresses.clone(), push, ..config }
+    }
+
+    async fn start_waking_chat(&self, webhook: &WebhookReceiver) -> ChatServer {
+        start_known_chat(self.configure_waking_chat(webhook), &self.stores).await
+    }
+
+    /// Adds a second cell, and moves the only shard there. Returns its node and its address.
+    async fn move_to_new_cell(&self) -> (StoreServer, String) {
+        let config = single_store_config(&self.data.path().join("far"), 1);
+        let (far, address) = start_store(StoreConfig { lease_ms: 3_600_000, ..config }).await;
+        far.ready().await;
+        let address = address.to_string();
+        let name = |name: &str| Settings { name: name.into(), ..<_>::default() };
+        for change in [
+            Change::Init(name("home")),
+            Change::Add(Add { settings: Some(name("far")), address: address.clone() }),
+            Change::BeginMove(Move { shard: 0, to: "far".into(), refuse_split: false }),
+        ] {
+            let request = ChangeCellsRequest { change: Some(change), ..<_>::default() };
+            while let Err(error) = self.client.change_cells(request.clone()).await {
+                if let Error::Rejected { reason, message } = error {
+                    assert_eq!(reason, reasons::CELL_BUSY, "{message}");
+                }
                 sleep(CHECK_INTERVAL).await;
             }
         }
-        chat
+        loop {
+            let list = self.client.list_cells().await.unwrap();
+            let has_arrived = list.cells.iter().any(|it| it.name == "far" && it.shards == [0]);
+            if has_arrived && list.moves.is_empty() {
+                return (far, address);
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
     }
 
     /// Returns what releases the sessions.
@@ -123,10 +157,25 @@ impl EventCluster {
     }
 }
 
+/// Returns when every node knows the chat process.
+async fn start_known_chat(config: ChatConfig, stores: &[StoreServer]) -> ChatServer {
+    let (chat, _) = start_chat(config).await;
+    for store in stores {
+        while store.messaging().chats.choose_addresses().is_empty() {
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+    chat
+}
+
 async fn shut_down(stores: Vec<StoreServer>) {
     for store in stores {
         store.shutdown().await;
     }
+}
+
+async fn receive_id(connection: &Connection) -> u128 {
+    with_timeout("a message", connection.next()).await.unwrap().unwrap().id()
 }
 
 fn list_woken(request: &WebhookRequest) -> DeviceSet {
@@ -240,6 +289,90 @@ async fn an_ended_gateway_wakes_more_devices_than_the_chat_process_has_room_for(
     cluster.gateway.deregister().await;
 
     assert_woken(&mut webhook, chat, list_phones(users)).await;
+    shut_down(cluster.stores).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failing_webhook_for_events_delays_no_wake_up_and_loses_no_event() {
+    /// The events of this many claims hold a sweep.
+    const CLAIMS: usize = 5_000;
+    let cluster = EventCluster::start(1).await;
+    let mut webhook = WebhookReceiver::start().await;
+    let mut back_end = WebhookReceiver::start().await;
+    back_end.add_answers([WebhookAnswer::Status(503); 10_000]);
+    let events = EventsConfig {
+        webhook: Some(back_end.url()),
+        webhook_secret_file: Some(cluster.data.path().join("secret")),
+    };
+    let config = ChatConfig { events, ..cluster.configure_waking_chat(&webhook) };
+    let chat = start_known_chat(config, &cluster.stores).await;
+    while back_end.is_quiet() {
+        cluster.claim(vec![phone("probe")]).await;
+        sleep(CHECK_INTERVAL).await;
+    }
+    let users = Vec::from_iter((0..CLAIMS).map(|number| format!("user-{number}")));
+    for users in users.chunks(1_000) {
+        cluster.claim(users.iter().map(|user| phone(user)).collect()).await;
+    }
+    cluster.enqueue(vec![text_to("user-0"), receipt_to("user-1")]).await;
+    cluster.gateway.deregister().await;
+
+    assert_eq!(list_woken(&webhook.next().await), list_phones(["user-0"]));
+    let shard = cluster.stores[0].node().replicas.shard_replicas().remove(0);
+    assert!(shard.shard().stats().sessions > CLAIMS as u64, "the sessions wait for their events");
+    drop(shard);
+
+    chat.shutdown().await;
+    let mut back_end = WebhookReceiver::start().await;
+    let chat = cluster.start_chat_at("chat-2", &back_end).await;
+    let mut connected = BTreeSet::from_iter(users);
+    while !connected.is_empty() {
+        let body = back_end.next().await.json();
+        for event in body["events"].as_array().unwrap() {
+            if event["type"] == "disconnected" {
+                connected.remove(event["user"].as_str().unwrap());
+            }
+        }
+    }
+    chat.shutdown().await;
+    shut_down(cluster.stores).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_a_move_to_another_cell_messages_arrive_tabs_resume_and_devices_are_woken() {
+    let cluster = EventCluster::start(1).await;
+    let directory = cluster.client.directory();
+    let gateway = directory.gateway("edge").await.unwrap();
+    let send = async |id, to: &str| drop(directory.send(("alice", 1), id, to, "").await.unwrap());
+    let login = SystemTime::now();
+    let phone = gateway.connect_with_push_token(("bob", 2), login, "token").await.unwrap();
+    let tab = gateway.connect_shared("carol", login).await.unwrap();
+    let tab_number = tab.device().device;
+    tab.close().await.unwrap();
+    send(1, "carol").await;
+    send(2, "bob").await;
+    assert_eq!(receive_id(&phone).await, 2);
+
+    let (far, address) = cluster.move_to_new_cell().await;
+    let tab = gateway.resume_shared("carol", tab_number, login).await.unwrap();
+    assert!(tab.is_resumed());
+    assert_eq!(receive_id(&tab).await, 1);
+    for id in 3..6 {
+        let receipt = enqueue_request::Item {
+            message_id: u128::to_be_bytes(id).to_vec().into(),
+            ..receipt_to("bob")
+        };
+        cluster.enqueue(vec![receipt]).await;
+        assert_eq!(receive_id(&phone).await, id);
+    }
+
+    // Only the text from before the move can wake the phone.
+    let mut webhook = WebhookReceiver::start().await;
+    let config = ChatConfig { store: vec![address], ..cluster.configure_waking_chat(&webhook) };
+    let chat = start_known_chat(config, std::slice::from_ref(&far)).await;
+    gateway.close().await.unwrap();
+    assert_woken(&mut webhook, chat, list_phones(["bob"])).await;
+    far.shutdown().await;
     shut_down(cluster.stores).await;
 }
 

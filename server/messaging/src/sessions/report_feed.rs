@@ -160,6 +160,17 @@ impl<K: ReportKind> ReportFeed<K> {
         queue.len() >= K::BACKLOG && queue.measure_stall(Instant::now()) < K::STALL_MAX
     }
 
+    /// Sends reports that no entry has caused, at once. Returns false unless all were confirmed.
+    pub(crate) async fn send_unqueued(&self, reports: &[K::Report]) -> bool {
+        for batch in reports.chunks(K::BATCH_MAX) {
+            let sending = self.kind.send(self.receivers.list_addresses(), batch.to_vec());
+            if !timeout(K::STALL_MAX, sending).await.unwrap_or(false) {
+                return false;
+            }
+        }
+        true
+    }
+
     /// Answers a follower.
     pub(crate) fn describe_progress(&self, group: GroupId) -> ReportedEntriesResponse {
         if let Some(feed) = self.find_feed(group) {

@@ -4,11 +4,19 @@
 //! gives the back end its `disconnected`, and wakes the devices that have missed a message. The leader of
 //! each shard does it slowly, one small entry at a time. A shard knows which incarnations have sessions,
 //! so the others cost nothing.
+//!
+//! While the webhook for events fails, a sweep releases nothing, so that no `disconnected` is dropped.
+//! The wake-ups do not wait for that: the leader then derives them from the hidden sessions. A device
+//! that is still offline at its release is woken again.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use switchboard_engine::{
-    Session,
+    GroupId, Session,
     internal::{Command, Release, Reply, planted::PlantedBug},
 };
 use switchboard_node::Replicas;
@@ -19,12 +27,17 @@ use tokio::{
 };
 
 use super::{
-    connection_events::ConnectionEventReports, report_feed::ReportFeed, wake_ups::WakeUpReports,
+    connection_events::ConnectionEventReports,
+    report_feed::{ReportFeed, ReportKind as _},
+    wake_ups::{EndedSession, WakeUpReports},
 };
 use crate::limits::{RECONNECT_GRACE, SWEEP_CHECK_INTERVAL, SWEEP_PAUSE, SWEEP_SESSIONS_MAX};
 
 /// The sessions of a dead gateway stay hidden, and give no `disconnected`.
 const NO_SWEEP: PlantedBug = PlantedBug("no-sweep");
+
+/// How long the sweeps of all shards wait for the webhook for events, before they wake the devices.
+const EVENTS_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The ids and incarnations of gateways.
 type Incarnations = BTreeSet<(u32, u64)>;
@@ -37,12 +50,21 @@ pub(crate) struct SessionSweep {
     pub(crate) wake_ups: Arc<ReportFeed<WakeUpReports>>,
 }
 
+#[derive(PartialEq, Eq)]
+enum SweepEnd {
+    /// The sweep is complete, or a proposal has failed. The next check finds the remaining sessions.
+    Stopped,
+    HeldByEvents,
+}
+
 impl SessionSweep {
     pub(crate) async fn run(self) {
         let mut meta_entries = self.replicas.meta().watch_applied();
         // A new leader finishes the sweeps of the old one, and a claim may be applied after a sweep.
         let mut checks = interval(SWEEP_CHECK_INTERVAL);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // For each shard, the incarnations whose devices were woken before their release.
+        let mut woken = BTreeMap::<GroupId, Incarnations>::new();
         loop {
             tokio::select! {
                 changed = meta_entries.changed() => if changed.is_err() { return },
@@ -50,6 +72,7 @@ impl SessionSweep {
             }
             let shards = self.find_shards_to_sweep();
             if shards.is_empty() || NO_SWEEP.is_planted() {
+                woken.clear();
                 continue;
             }
             // If the whole system is stopping, its sessions stay on disk until the next start. Their
@@ -57,13 +80,20 @@ impl SessionSweep {
             if self.wake_ups.may_be_wanted() {
                 sleep(RECONNECT_GRACE).await;
             }
+            let mut wait_left = EVENTS_WAIT_MAX;
             for (group, ended) in shards {
-                self.sweep_shard(&group, ended).await;
+                if self.sweep_shard(&group, &ended, &mut wait_left).await == SweepEnd::Stopped {
+                    continue;
+                }
+                let woken = woken.entry(group.id()).or_default();
+                if self.wake_without_release(&group, &ended - &*woken).await {
+                    *woken = ended;
+                }
             }
         }
     }
 
-    fn find_shards_to_sweep(&self) -> Vec<(Arc<Group>, Arc<Incarnations>)> {
+    fn find_shards_to_sweep(&self) -> Vec<(Arc<Group>, Incarnations)> {
         let mut shards = Vec::new();
         for group in self.replicas.shard_replicas() {
             if !group.is_leader() || group.shard().stats().sessions == 0 {
@@ -72,41 +102,94 @@ impl SessionSweep {
             let mut ended = group.shard().session_gateways();
             ended.retain(|(id, incarnation)| self.replicas.has_ended(*id, *incarnation));
             if !ended.is_empty() {
-                shards.push((group, Arc::new(ended)));
+                shards.push((group, ended));
             }
         }
         shards
     }
 
-    /// Returns early if a proposal fails. The next check then finds the remaining sessions.
-    async fn sweep_shard(&self, group: &Group, ended: Arc<Incarnations>) {
-        let mut next_cursor = Some(0);
-        while let Some(cursor) = next_cursor {
-            let shard = group.shard().clone();
-            let ended = ended.clone();
-            let search =
-                spawn_blocking(move || shard.find_sessions(&ended, cursor, SWEEP_SESSIONS_MAX));
-            let Ok((mut sessions, next)) = search.await else { return };
-            next_cursor = next;
-            sessions.retain(|session| group.owns(&session.device.user));
+    /// The reports of a dead gateway must not overflow a queue, or push out those of living gateways.
+    /// So the sweep waits for backlogs. Its waits for the backlog of events use up `wait_left`.
+    async fn sweep_shard(
+        &self,
+        group: &Group,
+        ended: &Incarnations,
+        wait_left: &mut Duration,
+    ) -> SweepEnd {
+        let mut search = SessionSearch::new(group, ended.clone());
+        while let Some(sessions) = search.find_next().await {
             for sessions in sessions.chunks(SWEEP_SESSIONS_MAX) {
-                while self.has_backlog(group) && group.is_leader() {
+                while group.is_leader() {
+                    if self.has_backlog_of_events(group) {
+                        let Some(left) = wait_left.checked_sub(SWEEP_PAUSE) else {
+                            return SweepEnd::HeldByEvents;
+                        };
+                        *wait_left = left;
+                    } else if !self.wake_ups.is_backlogged(group.id()) {
+                        break;
+                    }
                     sleep(SWEEP_PAUSE).await;
                 }
                 if !release(group, sessions).await {
-                    return;
+                    return SweepEnd::Stopped;
                 }
                 sleep(SWEEP_PAUSE).await;
             }
         }
+        SweepEnd::Stopped
     }
 
-    /// The reports of a dead gateway must not overflow a queue, or push out those of living gateways.
-    fn has_backlog(&self, group: &Group) -> bool {
-        let events = &self.connection_events;
+    fn has_backlog_of_events(&self, group: &Group) -> bool {
         // Every session has events, so they fill their queue even if no webhook will ever exist.
-        let has_events = events.is_wanted() && events.is_backlogged(group.id());
-        has_events || self.wake_ups.is_backlogged(group.id())
+        self.connection_events.is_wanted() && self.connection_events.is_backlogged(group.id())
+    }
+
+    /// Returns false unless chat processes have confirmed the wake-ups of all sessions of `ended`.
+    async fn wake_without_release(&self, group: &Group, ended: Incarnations) -> bool {
+        if !self.wake_ups.is_wanted() {
+            return false;
+        }
+        let mut search = SessionSearch::new(group, ended);
+        let mut unread = Vec::new();
+        while let Some(sessions) = search.find_next().await {
+            unread.extend(sessions.iter().filter_map(|it| EndedSession::find_hidden(group, it)));
+            let is_full = unread.len() >= WakeUpReports::BATCH_MAX;
+            if is_full && !self.wake_ups.send_unqueued(&std::mem::take(&mut unread)).await {
+                return false;
+            }
+        }
+        search.is_complete() && self.wake_ups.send_unqueued(&unread).await
+    }
+}
+
+/// Finds a shard's sessions of some incarnations, a few at a time.
+struct SessionSearch<'a> {
+    group: &'a Group,
+    incarnations: Arc<Incarnations>,
+    /// `None` when all users have been visited.
+    cursor: Option<usize>,
+}
+
+impl<'a> SessionSearch<'a> {
+    fn new(group: &'a Group, incarnations: Incarnations) -> Self {
+        let cursor = if incarnations.is_empty() { None } else { Some(0) };
+        Self { group, incarnations: Arc::new(incarnations), cursor }
+    }
+
+    fn is_complete(&self) -> bool {
+        self.cursor.is_none()
+    }
+
+    /// `None` at the end, and if the runtime stops.
+    async fn find_next(&mut self) -> Option<Vec<Session>> {
+        let cursor = self.cursor?;
+        let shard = self.group.shard().clone();
+        let incarnations = self.incarnations.clone();
+        let search = move || shard.find_sessions(&incarnations, cursor, SWEEP_SESSIONS_MAX);
+        let (mut sessions, next_cursor) = spawn_blocking(search).await.ok()?;
+        self.cursor = next_cursor;
+        sessions.retain(|session| self.group.owns(&session.device.user));
+        Some(sessions)
     }
 }
 

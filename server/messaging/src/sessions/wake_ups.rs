@@ -56,7 +56,7 @@ pub(crate) struct EndedSession {
     device: DeviceId,
     /// Only later messages count.
     epoch: u64,
-    /// The last position of the entry that has ended the session.
+    /// Later messages do not count. This is the last position of the entry that has ended the session.
     ended_at: Position,
 }
 
@@ -159,18 +159,10 @@ impl EndedSession {
         entry: &AppliedEntry,
         recent: &mut RecentEnds,
     ) -> Option<Self> {
-        let mut device = session.device.clone();
-        if shard.push_token(&device).is_none() {
-            if !is_tab(shard, &device) {
-                return None;
-            }
-            device.device = PRIMARY_DEVICE;
-            shard.push_token(&device)?;
-        }
+        let mut device = find_device_to_wake(shard, session)?;
         let inherited = recent.find_epoch(&device, session.connected_at_ms);
         let epoch = inherited.map_or(session.epoch, |epoch| epoch.min(session.epoch));
-        let has_new_message = shard.stat(&device).tail > epoch;
-        if !has_new_message || shard.is_revoked(&device, session.connected_at_ms) {
+        if !may_have_unread_message(shard, &device, session, epoch) {
             return None;
         }
         let generation = shard.last_position().generation();
@@ -179,6 +171,16 @@ impl EndedSession {
         device.user = Bytes::copy_from_slice(&device.user);
         recent.insert(device.clone(), epoch, shard.calendar().to_unix_ms(entry.stamp_ms));
         Some(Self { device, epoch, ended_at })
+    }
+
+    /// Like [`Self::find`], for a session of an ended gateway that has not been released yet.
+    pub(super) fn find_hidden(replica: &Group, session: &Session) -> Option<Self> {
+        let shard = replica.shard();
+        let device = find_device_to_wake(shard, session)?;
+        if !may_have_unread_message(shard, &device, session, session.epoch) {
+            return None;
+        }
+        Some(Self { device, epoch: session.epoch, ended_at: shard.last_position() })
     }
 
     /// True if a message of the session waits that wakes a device. Also true if there are too many
@@ -210,6 +212,29 @@ impl EndedSession {
         }
         true
     }
+}
+
+/// `None` if that device has no push token.
+fn find_device_to_wake(shard: &Shard, session: &Session) -> Option<DeviceId> {
+    let mut device = session.device.clone();
+    if shard.push_token(&device).is_none() {
+        if !is_tab(shard, &device) {
+            return None;
+        }
+        device.device = PRIMARY_DEVICE;
+        shard.push_token(&device)?;
+    }
+    Some(device)
+}
+
+/// True if `device` has got a message after `epoch`, and the login of `session` is still valid.
+fn may_have_unread_message(
+    shard: &Shard,
+    device: &DeviceId,
+    session: &Session,
+    epoch: u64,
+) -> bool {
+    shard.stat(device).tail > epoch && !shard.is_revoked(device, session.connected_at_ms)
 }
 
 /// A tab either has a session for the primary device, because it was resumed, or has disappeared.

@@ -74,6 +74,38 @@ async fn a_push_token_from_the_pipe_wakes_its_device_until_it_is_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_restore_wakes_a_device_with_an_unread_message_and_resumes_no_tab() {
+    let dir = tempfile::tempdir().unwrap();
+    let open_gateway = async |dev: &DevServer| {
+        let client = Client::connect(&[dev.address("store-grpc")], ClientOptions::default());
+        client.unwrap().directory().gateway("own").await.unwrap()
+    };
+    let login = SystemTime::now();
+    let lost = DevServer::start(&dir.path().join("lost"));
+    let gateway = open_gateway(&lost).await;
+    let _phone = gateway.connect_with_push_token(("bob", 2), login, "token of bob").await.unwrap();
+    let tab = gateway.connect_shared("alice", login).await.unwrap();
+    tab.send(1, "bob", "unread").await.unwrap();
+    let backup = dir.path().join("backup.sbb").display().to_string();
+    run_successfully(["backup", "create", &backup, "--store", &lost.address("store-grpc")]);
+    drop(lost);
+
+    let data = dir.path().join("data").display().to_string();
+    run_successfully(["backup", "restore", &backup, "--data", &data]);
+    let (restored, mut wake_ups) = start_with_webhook(dir.path()).await;
+    let request = in_time(wake_ups.recv()).await.unwrap();
+    assert_eq!(request["wake_ups"][0]["push_token"], "token of bob");
+
+    let gateway = open_gateway(&restored).await;
+    let tab = gateway.resume_shared("alice", tab.device().device, login).await.unwrap();
+    assert!(!tab.is_resumed());
+    let phone = gateway.connect(("bob", 2), login).await.unwrap();
+    assert_eq!(in_time(phone.next()).await.unwrap().unwrap().body(), "unread");
+    tab.send(2, "bob", "new").await.unwrap();
+    assert_eq!(in_time(phone.next()).await.unwrap().unwrap().body(), "new");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn devices_of_both_gateways_exchange_messages_and_a_sleeping_one_is_woken() {
     let dir = tempfile::tempdir().unwrap();
     let (dev, mut wake_ups) = start_with_webhook(dir.path()).await;

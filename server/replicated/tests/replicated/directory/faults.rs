@@ -11,7 +11,9 @@ use switchboard_engine::{AsyncStore, Options, Store};
 use switchboard_replicated::{DirectoryError, ReplicatedStore, directory::ConnectionEnd};
 use tokio::runtime::Runtime;
 
-use super::{assert_nothing_waits, connect, in_time, next_presence, receive, receive_text};
+use super::{
+    assert_nothing_waits, connect, in_time, next_presence, open_tab, receive, receive_text,
+};
 use crate::copies::{Copies, close_all, wait_until};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -55,7 +57,7 @@ async fn a_conversation_keeps_its_order_and_its_connections_while_each_node_rest
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn connections_conversations_and_watches_go_on_through_a_split() {
+async fn connections_conversations_tabs_and_watches_go_on_through_a_split() {
     let copies = Copies::new(3);
     let stores = copies.start([1, 2, 3]).await;
     let operator = copies.operator(3);
@@ -67,6 +69,14 @@ async fn connections_conversations_and_watches_go_on_through_a_split() {
     let mut watch = stores[1].directory().watch(users.clone()).await.unwrap();
     for _ in &users {
         assert_eq!(next_presence(&mut watch).await.1, ["west"]);
+    }
+
+    let mut ended_tabs = Vec::new();
+    for number in 0..8 {
+        let tab = open_tab(&west, &format!("reader-{number}")).await;
+        ended_tabs.push(tab.device().clone());
+        tab.close().await.unwrap();
+        alice.send(0, format!("reader-{number}").as_str(), "while away").await.unwrap();
     }
 
     let is_split = Cell::new(false);
@@ -91,6 +101,11 @@ async fn connections_conversations_and_watches_go_on_through_a_split() {
     });
     tokio::join!(split, join_all(talks));
 
+    for tab in ended_tabs {
+        let resumed = east.resume_shared(tab.user, tab.device, SystemTime::now()).await.unwrap();
+        assert!(resumed.is_resumed());
+        assert_eq!(receive_text(&resumed).await, "while away");
+    }
     for (user, old) in users.iter().zip(&receivers) {
         let new = connect(&east, user).await;
         assert_eq!(in_time(old.ended()).await, ConnectionEnd::Replaced);
