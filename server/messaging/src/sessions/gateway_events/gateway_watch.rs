@@ -58,7 +58,7 @@ impl ShardWatch for GatewayWatch {
         let fill_queue = async {
             while let Some(event) = events.next().await {
                 if self.queue.push(event) {
-                    self.queue.wake();
+                    self.queue.flush();
                 }
             }
         };

@@ -131,7 +131,7 @@ impl Drop for FeedSubscription {
 
 fn pass_on_entry(replica: &Group, entry: &AppliedEntry, queues: &QueuesByGateway) {
     let by_gateway = queues.lock();
-    let mut to_wake = Vec::new();
+    let mut to_flush = Vec::new();
     // Commands are decoded only up to the last message that an event carries.
     let mut commands = entry.items().map(|(command, _)| command).enumerate();
     for (position, reply) in entry.replies().iter().enumerate() {
@@ -148,13 +148,13 @@ fn pass_on_entry(replica: &Group, entry: &AppliedEntry, queues: &QueuesByGateway
                 }
                 let session = Some(convert::session_info(session.clone()));
                 if queue.push(GatewayEvent { kind: kind.into(), session, seq, message }) {
-                    to_wake.push(queue);
+                    to_flush.push(queue);
                 }
             }
         }
     }
-    for queue in to_wake {
-        queue.wake();
+    for queue in to_flush {
+        queue.flush();
     }
 }
 

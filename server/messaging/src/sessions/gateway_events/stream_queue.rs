@@ -8,6 +8,7 @@
 
 use std::{
     collections::VecDeque,
+    mem::DropGuard,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -91,11 +92,41 @@ impl Drop for EventChunk {
     }
 }
 
+#[derive(Default)]
+struct UnsentEvents {
+    /// What is left of the oldest chunk.
+    begun_chunk: Bytes,
+    chunks: VecDeque<EventChunk>,
+    /// `Some` while the stream takes events.
+    responses: Option<StreamSender<Bytes>>,
+}
+
+impl UnsentEvents {
+    fn is_empty(&self) -> bool {
+        self.begun_chunk.is_empty() && self.chunks.is_empty()
+    }
+
+    fn send_what_fits(&mut self) {
+        let Some(responses) = &self.responses else { return };
+        while !self.is_empty()
+            && let Ok(place) = responses.try_reserve()
+        {
+            if self.begun_chunk.is_empty()
+                && let Some(chunk) = self.chunks.pop_front()
+            {
+                self.begun_chunk = Bytes::from_owner(chunk);
+            }
+            let event_bytes = self.begun_chunk.get_u32() as usize;
+            place.send(Ok(self.begun_chunk.split_to(event_bytes)));
+        }
+    }
+}
+
 pub(super) struct StreamQueue {
     accepts_messages: bool,
     memory: Arc<QueueMemory>,
-    /// `None` once the queue has overflowed. The lock is held to add an event, or to take a chunk.
-    chunks: Mutex<Option<VecDeque<EventChunk>>>,
+    /// `None` once the queue has overflowed. The lock is held to add an event, or to send those that fit.
+    unsent: Mutex<Option<UnsentEvents>>,
     has_events: Notify,
     has_overflowed: Notify,
 }
@@ -106,7 +137,7 @@ impl StreamQueue {
         Self {
             accepts_messages,
             memory: Arc::new(memory),
-            chunks: Mutex::new(Some(VecDeque::new())),
+            unsent: Mutex::new(Some(UnsentEvents::default())),
             has_events: Notify::new(),
             has_overflowed: Notify::new(),
         }
@@ -116,48 +147,60 @@ impl StreamQueue {
         self.accepts_messages && self.memory.own_bytes.load(Relaxed) < self.memory.bytes_max() / 2
     }
 
-    /// Returns true if the queue was empty. The caller must then [wake](Self::wake) the stream, best
+    /// Returns true if the queue was empty. The caller must then [flush](Self::flush) it, best
     /// after its last event, so that all events share a write.
     #[must_use]
     pub(super) fn push(&self, mut event: GatewayEvent) -> bool {
         if !self.has_room_for_messages() {
             event.message = None;
         }
-        let mut queued = self.chunks.lock();
+        let mut queued = self.unsent.lock();
         if self.memory.own_bytes.load(Relaxed) >= self.memory.bytes_max() {
             *queued = None;
             self.has_overflowed.notify_one();
         }
-        let Some(chunks) = &mut *queued else { return false };
-        let was_empty = chunks.is_empty();
+        let Some(unsent) = &mut *queued else { return false };
+        let was_empty = unsent.is_empty();
+        let chunks = &mut unsent.chunks;
         while !chunks.back_mut().is_some_and(|chunk| chunk.try_append(&event)) {
             chunks.push_back(EventChunk { encoded: Vec::new(), memory: self.memory.clone() });
         }
         was_empty
     }
 
-    pub(super) fn wake(&self) {
-        self.has_events.notify_one();
+    /// Sends on the caller's task what the stream has room for. Through a further task, the events of an
+    /// entry would miss the write that carries its replies.
+    pub(super) fn flush(&self) {
+        if !self.try_send_all() {
+            self.has_events.notify_one();
+        }
+    }
+
+    /// Returns false if events are left.
+    fn try_send_all(&self) -> bool {
+        let mut queued = self.unsent.lock();
+        let Some(unsent) = &mut *queued else { return true };
+        unsent.send_what_fits();
+        unsent.is_empty()
     }
 
     /// Sends the events in their order, until the client has gone.
     pub(super) async fn send_events(&self, responses: &StreamSender<Bytes>) {
+        self.set_responses(Some(responses.clone()));
+        let _detach = DropGuard::new(self, |queue| queue.set_responses(None));
         loop {
-            let Some(mut chunk) = self.take_chunk() else {
+            if self.try_send_all() {
                 self.has_events.notified().await;
-                continue;
-            };
-            while chunk.has_remaining() {
-                let event_bytes = chunk.get_u32() as usize;
-                if responses.send(Ok(chunk.split_to(event_bytes))).await.is_err() {
-                    return;
-                }
+            } else if responses.reserve().await.is_err() {
+                return;
             }
         }
     }
 
-    fn take_chunk(&self) -> Option<Bytes> {
-        self.chunks.lock().as_mut()?.pop_front().map(Bytes::from_owner)
+    fn set_responses(&self, responses: Option<StreamSender<Bytes>>) {
+        if let Some(unsent) = &mut *self.unsent.lock() {
+            unsent.responses = responses;
+        }
     }
 
     pub(super) async fn wait_for_overflow(&self) {
@@ -202,6 +245,29 @@ mod tests {
         assert_eq!(node_bytes.0.load(Relaxed), 0);
         push_message(&queue, 5_001);
         assert!(read_all(&queue)[0].message.is_some());
+    }
+
+    #[test]
+    fn a_flush_sends_at_once_what_fits_and_the_rest_follows_in_order() {
+        let queue = StreamQueue::new(&NodeEventBytes::default(), true);
+        let (responses, mut sent) = mpsc::channel(2);
+        let mut sending = Box::pin(unconstrained(queue.send_events(&responses)));
+        (&mut sending).now_or_never();
+        let mut read_seqs = || {
+            let sent = std::iter::from_fn(|| sent.try_recv().ok());
+            Vec::from_iter(sent.map(|it| GatewayEvent::decode(&it.unwrap()[..]).unwrap().seq))
+        };
+        (1..=3).for_each(|seq| push_message(&queue, seq));
+        queue.flush();
+        assert_eq!(read_seqs(), [1, 2]);
+        push_message(&queue, 4);
+        (&mut sending).now_or_never();
+        assert_eq!(read_seqs(), [3, 4]);
+
+        drop(sending);
+        push_message(&queue, 5);
+        queue.flush();
+        assert!(read_seqs().is_empty(), "the stream has ended");
     }
 
     #[test]
