@@ -7,12 +7,15 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use futures::{StreamExt as _, future::try_join_all, stream::FuturesOrdered};
+use futures::{StreamExt as _, stream::FuturesOrdered};
 use parking_lot::Mutex;
 use switchboard_engine::{
     DirectoryError,
     directory::{Connection, Gateway, SendOutcome},
-    internal::directory_backend::{AckTiming, WindowedConnection as _},
+    internal::{
+        directory_backend::{AckTiming, WindowedConnection as _},
+        limits::ACK_SEQS_MAX,
+    },
 };
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
@@ -34,8 +37,6 @@ use crate::{
 
 /// The releases in flight. At the end of the input, all connections close at once.
 const RELEASES_MAX: usize = 4_096;
-/// Acks may wait for another write if they are for at most this part of the window.
-const WAITING_ACKS_DIVISOR: usize = 16;
 
 /// Bounds the calls that all connections have in flight.
 pub(crate) struct CallTurns {
@@ -147,8 +148,8 @@ impl PipeConnection {
     }
 
     async fn ack_all(&self, connection: &Connection) -> Result<(), FailureCause> {
-        while let Some(group) = self.queues.wait(ConnectionQueues::take_acks).await {
-            Box::pin(self.ack_group(connection, group)).await?;
+        while let Some((group, timing)) = self.queues.wait(|it| it.take_acks(self.window)).await {
+            Box::pin(self.ack_group(connection, group, timing)).await?;
         }
         Ok(())
     }
@@ -157,35 +158,32 @@ impl PipeConnection {
         &self,
         connection: &Connection,
         group: Vec<QueuedAck>,
+        timing: AckTiming,
     ) -> Result<(), DirectoryError> {
-        let targets = group.iter().filter_map(QueuedAck::target);
-        let timing = self.choose_timing(&group);
-        let removals = Vec::from_iter(targets.map(|it| remove_messages(connection, it, timing)));
-        try_join_all(removals).await?;
+        for part in group.chunks(ACK_SEQS_MAX) {
+            let (up_to_seq, seqs) = join_targets(part);
+            if up_to_seq > 0 || !seqs.is_empty() {
+                connection.ack_seqs(up_to_seq, seqs, timing).await?;
+            }
+        }
         for request in group.iter().filter_map(QueuedAck::request) {
             self.output.push(&PipeEvent::Done { request });
         }
         Ok(())
     }
-
-    /// At a steady load, every second commit would be for acks alone, and sends would wait behind it.
-    /// So acks wait for the next send, unless the gateway or the window waits for them.
-    fn choose_timing(&self, group: &[QueuedAck]) -> AckTiming {
-        let is_small = group.len() <= self.window / WAITING_ACKS_DIVISOR;
-        let is_awaited = group.iter().any(|ack| ack.request().is_some());
-        if is_small && !is_awaited { AckTiming::WithNextWrite } else { AckTiming::AtOnce }
-    }
 }
 
-async fn remove_messages(
-    connection: &Connection,
-    target: AckTarget,
-    timing: AckTiming,
-) -> Result<(), DirectoryError> {
-    match target {
-        AckTarget::Seq(seq) => connection.ack_seq(seq, timing).await,
-        AckTarget::UpTo(seq) => connection.ack_seqs_up_to(seq, timing).await,
+/// Returns the seq up to which `acks` remove all messages, and the seqs that they remove singly.
+fn join_targets(acks: &[QueuedAck]) -> (u64, Vec<u64>) {
+    let mut up_to_seq = 0;
+    let mut seqs = Vec::new();
+    for target in acks.iter().filter_map(QueuedAck::target) {
+        match target {
+            AckTarget::Seq(seq) => seqs.push(seq),
+            AckTarget::UpTo(seq) => up_to_seq = up_to_seq.max(seq),
+        }
     }
+    (up_to_seq, seqs)
 }
 
 async fn connect(gateway: Gateway, login: Box<PipeLogin>) -> Result<Connection, DirectoryError> {

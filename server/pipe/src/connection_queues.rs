@@ -1,7 +1,11 @@
 //! The work that waits for the task of one connection.
 
-use std::{collections::VecDeque, task::Poll};
+use std::{
+    collections::VecDeque,
+    task::{Poll, ready},
+};
 
+use switchboard_engine::internal::directory_backend::AckTiming;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::{
@@ -11,6 +15,8 @@ use crate::{
 
 /// The sends of one connection that are in flight together.
 const GROUP_SENDS_MAX: usize = 256;
+/// Acks may wait if they are for at most this part of the window.
+const WAITING_ACKS_DIVISOR: usize = 16;
 
 pub(crate) struct SendLine {
     pub(crate) message: PipeMessage,
@@ -45,6 +51,15 @@ impl QueuedAck {
     }
 }
 
+/// What has to happen after an `ack` line.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum AckFollowUp {
+    WakeTask,
+    /// The ack is the first that waits, until [`ConnectionQueues::make_acks_due`].
+    StartDelay,
+    Nothing,
+}
+
 /// An empty queue keeps no buffer, because most connections are idle.
 #[derive(Default)]
 pub(crate) struct ConnectionQueues {
@@ -54,6 +69,7 @@ pub(crate) struct ConnectionQueues {
     /// At most three windows of removals: fetches pause at one, while two more may be handed out or
     /// discarded. The memory of all unfinished lines bounds the surplus ones.
     acks: Vec<QueuedAck>,
+    are_acks_due: bool,
     /// True after `close`. Earlier lines are still served, and later ones are ignored.
     is_closing: bool,
 }
@@ -71,15 +87,39 @@ impl ConnectionQueues {
         target: AckTarget,
         request: Option<u64>,
         memory: OwnedSemaphorePermit,
-    ) {
+        window: usize,
+    ) -> AckFollowUp {
         if self.is_closing {
-            return;
+            return AckFollowUp::Nothing;
         }
+        let may_wait_for_refill = self.count_room(window) < window.div_ceil(2);
         if self.handed_out.acknowledge(target) {
             self.acks.push(QueuedAck::Removal { target, request });
         } else if let Some(request) = request {
             self.acks.push(QueuedAck::Surplus { request, _memory: memory });
+        } else {
+            return AckFollowUp::Nothing;
         }
+        if may_wait_for_refill || self.choose_ack_timing(window) == AckTiming::AtOnce {
+            self.make_acks_due();
+            AckFollowUp::WakeTask
+        } else if self.acks.len() == 1 {
+            AckFollowUp::StartDelay
+        } else {
+            AckFollowUp::Nothing
+        }
+    }
+
+    pub(crate) fn make_acks_due(&mut self) {
+        self.are_acks_due = !self.acks.is_empty();
+    }
+
+    /// At a steady load, every second commit would be for acks alone, and sends would wait behind it.
+    /// So acks wait for the next send, unless the gateway or the window waits for them.
+    fn choose_ack_timing(&self, window: usize) -> AckTiming {
+        let is_small = self.acks.len() <= window / WAITING_ACKS_DIVISOR;
+        let may_wait = is_small && self.acks.iter().all(|ack| ack.request().is_none());
+        if may_wait { AckTiming::WithNextWrite } else { AckTiming::AtOnce }
     }
 
     pub(crate) fn close(&mut self) {
@@ -97,6 +137,7 @@ impl ConnectionQueues {
     /// Acknowledges a message that the gateway does not want.
     pub(crate) fn discard(&mut self, seq: u64) {
         self.acks.push(QueuedAck::Removal { target: AckTarget::Seq(seq), request: None });
+        self.make_acks_due();
     }
 
     /// How many messages may be handed out now.
@@ -120,9 +161,14 @@ impl ConnectionQueues {
     }
 
     /// Returns `None` when the connection is closing and no acknowledgement is left.
-    pub(crate) fn take_acks(&mut self) -> Poll<Option<Vec<QueuedAck>>> {
+    pub(crate) fn take_acks(&mut self, window: usize) -> Poll<Option<(Vec<QueuedAck>, AckTiming)>> {
+        if !self.are_acks_due && !self.is_closing {
+            return Poll::Pending;
+        }
+        self.are_acks_due = false;
+        let timing = self.choose_ack_timing(window);
         let group = std::mem::take(&mut self.acks);
-        self.offer_group(group)
+        Poll::Ready(ready!(self.offer_group(group)).map(|group| (group, timing)))
     }
 
     fn offer_group<T>(&self, group: Vec<T>) -> Poll<Option<Vec<T>>> {
@@ -133,5 +179,65 @@ impl ConnectionQueues {
         } else {
             Poll::Pending
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use tokio::sync::Semaphore;
+
+    use super::*;
+
+    const WINDOW: usize = 64;
+
+    fn hand_out(count: u64) -> ConnectionQueues {
+        let mut queues = ConnectionQueues::default();
+        (1..=count).for_each(|seq| queues.hand_out(seq));
+        queues
+    }
+
+    fn ack(queues: &mut ConnectionQueues, seq: u64, request: Option<u64>) -> AckFollowUp {
+        let memory = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
+        queues.add_ack(AckTarget::Seq(seq), request, memory, WINDOW)
+    }
+
+    fn take(queues: &mut ConnectionQueues) -> Option<(usize, AckTiming)> {
+        let Poll::Ready(taken) = queues.take_acks(WINDOW) else { return None };
+        taken.map(|(group, timing)| (group.len(), timing))
+    }
+
+    #[test]
+    fn a_few_acks_wait_until_they_are_due_or_the_connection_closes() {
+        let mut queues = hand_out(3);
+        assert_eq!(ack(&mut queues, 1, None), AckFollowUp::StartDelay);
+        assert_eq!(ack(&mut queues, 2, None), AckFollowUp::Nothing);
+        assert_eq!(take(&mut queues), None);
+        queues.make_acks_due();
+        assert_eq!(take(&mut queues), Some((2, AckTiming::WithNextWrite)));
+
+        assert_eq!(ack(&mut queues, 3, None), AckFollowUp::StartDelay);
+        queues.close();
+        assert_eq!(take(&mut queues), Some((1, AckTiming::WithNextWrite)));
+    }
+
+    #[test]
+    fn no_ack_waits_that_the_gateway_or_the_window_waits_for() {
+        let mut awaited = hand_out(2);
+        ack(&mut awaited, 1, None);
+        assert_eq!(ack(&mut awaited, 2, Some(7)), AckFollowUp::WakeTask);
+        assert_eq!(take(&mut awaited), Some((2, AckTiming::AtOnce)));
+
+        let mut many = hand_out(5);
+        for seq in 1..5 {
+            assert_ne!(ack(&mut many, seq, None), AckFollowUp::WakeTask);
+        }
+        assert_eq!(ack(&mut many, 5, None), AckFollowUp::WakeTask);
+        assert_eq!(take(&mut many), Some((5, AckTiming::AtOnce)));
+
+        let mut full = hand_out(WINDOW as u64);
+        assert_eq!(ack(&mut full, 1, None), AckFollowUp::WakeTask);
+        assert_eq!(take(&mut full), Some((1, AckTiming::WithNextWrite)));
     }
 }

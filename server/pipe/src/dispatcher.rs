@@ -11,7 +11,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     connection::{CallTurns, OpenConnections, PipeConnection},
-    connection_queues::ConnectionQueues,
+    connection_queues::{AckFollowUp, ConnectionQueues},
+    delayed_acks::DelayedAcks,
     inbox::TaskInbox,
     input::InputReads,
     limits::{CALL_BYTES, CONNECTIONS_MAX, UNFINISHED_BYTES_MAX},
@@ -34,6 +35,7 @@ pub(crate) struct LineDispatcher {
     window: usize,
     output: Arc<PipeOutput>,
     connections: Arc<OpenConnections>,
+    delayed_acks: Arc<DelayedAcks>,
     turns: Arc<CallTurns>,
     used_numbers: UsedNumbers,
     watches: Arc<OpenWatches>,
@@ -55,6 +57,7 @@ impl LineDispatcher {
             window,
             output,
             connections: Arc::default(),
+            delayed_acks: Arc::default(),
             turns: Arc::default(),
             used_numbers: UsedNumbers::default(),
             watches: Arc::default(),
@@ -70,6 +73,20 @@ impl LineDispatcher {
     /// Serves lines until the input ends or `stop` is cancelled. Then it finishes the lines that it
     /// has taken, and closes all connections. Fails if the input does, or if a task has panicked.
     pub(crate) async fn run(
+        &mut self,
+        reads: InputReads,
+        stop: &CancellationToken,
+    ) -> io::Result<()> {
+        let delayed_acks = self.delayed_acks.clone();
+        tokio::select! {
+            biased;
+            served = self.serve_lines(reads, stop) => served?,
+            never = unconstrained(delayed_acks.run()) => match never {},
+        }
+        self.finish_tasks().await
+    }
+
+    async fn serve_lines(
         &mut self,
         mut reads: InputReads,
         stop: &CancellationToken,
@@ -97,7 +114,7 @@ impl LineDispatcher {
                 self.admit(line).await;
             }
         }
-        self.finish_tasks().await
+        Ok(())
     }
 
     async fn finish_tasks(&mut self) -> io::Result<()> {
@@ -135,7 +152,9 @@ impl LineDispatcher {
     ) -> Result<(), String> {
         match command {
             PipeCommand::Connect { connection, login } => {
-                self.connect(connection, login, memory)?
+                // The claim may replace a connection whose acks wait.
+                self.delayed_acks.make_due();
+                self.connect(connection, login, memory)?;
             }
             PipeCommand::Send { connection, message } => {
                 if let Some(queues) = self.find_connection(connection)? {
@@ -144,7 +163,11 @@ impl LineDispatcher {
             }
             PipeCommand::Ack { connection, target, request } => {
                 if let Some(queues) = self.find_connection(connection)? {
-                    queues.update(|queues| queues.add_ack(target, request, memory));
+                    match queues.access(|it| it.add_ack(target, request, memory, self.window)) {
+                        AckFollowUp::WakeTask => queues.wake(),
+                        AckFollowUp::StartDelay => self.delayed_acks.add(queues),
+                        AckFollowUp::Nothing => {}
+                    }
                 }
             }
             PipeCommand::Close { connection } => {
@@ -163,6 +186,9 @@ impl LineDispatcher {
                 self.output.push(&PipeEvent::Health { request, is_ready });
             }
             PipeCommand::Call { request, call } => {
+                if matches!(call, DirectoryCall::Revoke { .. } | DirectoryCall::Devices { .. }) {
+                    self.delayed_acks.make_due();
+                }
                 let directory = self.directory.clone();
                 let output = self.output.clone();
                 self.tasks.spawn(async move {

@@ -17,8 +17,12 @@ impl<T> TaskInbox<T> {
     /// Changes the value, and wakes the task.
     pub(crate) fn update<R>(&self, change: impl FnOnce(&mut T) -> R) -> R {
         let result = self.access(change);
-        self.task.wake();
+        self.wake();
         result
+    }
+
+    pub(crate) fn wake(&self) {
+        self.task.wake();
     }
 
     /// For reads, and for changes that no future waits for.

@@ -19,6 +19,7 @@
 
 mod connection;
 mod connection_queues;
+mod delayed_acks;
 mod delivery;
 mod descriptor;
 mod dispatcher;

@@ -15,7 +15,10 @@ use std::{
     time::Duration,
 };
 
-use tokio::sync::{Mutex, Notify};
+use tokio::{
+    sync::{Mutex, Notify},
+    task::yield_now,
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -36,6 +39,12 @@ const READER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 struct OutputBatch {
     lines: Vec<u8>,
     is_last: bool,
+}
+
+impl OutputBatch {
+    fn poll_filled(&self) -> Poll<()> {
+        if self.lines.is_empty() && !self.is_last { Poll::Pending } else { Poll::Ready(()) }
+    }
 }
 
 pub(crate) struct PipeOutput {
@@ -101,7 +110,13 @@ impl PipeOutput {
     /// If the parent has closed its end, cancels `stop` and discards the lines.
     pub(crate) async fn write_batches(self: Arc<Self>, stop: CancellationToken) -> io::Result<()> {
         loop {
-            let OutputBatch { lines, is_last } = self.next_batch.wait(take_batch).await;
+            self.next_batch.wait(|batch| batch.poll_filled()).await;
+            // One commit causes `message` and `sent`, through different numbers of tasks. A second write
+            // would wake the parent a second time.
+            if self.backlog_bytes.load(Relaxed) < WRITE_BYTES_MAX as u64 {
+                yield_now().await;
+            }
+            let OutputBatch { lines, is_last } = self.next_batch.access(std::mem::take);
             let bytes = lines.len() as u64;
             match self.write_batch(lines).await {
                 Err(error) if descriptor::is_closed_by_parent(&error) => stop.cancel(),
@@ -166,13 +181,6 @@ impl PipeOutput {
             }
         }
     }
-}
-
-fn take_batch(batch: &mut OutputBatch) -> Poll<OutputBatch> {
-    if batch.lines.is_empty() && !batch.is_last {
-        return Poll::Pending;
-    }
-    Poll::Ready(std::mem::take(batch))
 }
 
 #[derive(Clone, Copy, Default)]

@@ -306,7 +306,7 @@ impl Connection {
             Some(receiver) if receiver.user == self.device().user => return self.check_open(),
             _ => return Err(DirectoryError::NotHandedOut { device: self.device().clone(), seq }),
         }
-        self.ack_seq(seq, AckTiming::AtOnce).await?;
+        self.ack_seqs(0, vec![seq], AckTiming::AtOnce).await?;
         self.handed_out.lock().note_ack(seq);
         Ok(())
     }
@@ -324,7 +324,7 @@ impl Connection {
         if !self.handed_out.lock().is_open(seq) {
             return Ok(());
         }
-        self.ack_seqs_up_to(seq, AckTiming::AtOnce).await?;
+        self.ack_seqs(seq, Vec::new(), AckTiming::AtOnce).await?;
         self.handed_out.lock().note_ack_up_to(seq);
         Ok(())
     }
@@ -347,25 +347,7 @@ impl Connection {
         }
         // A late push must not bring these messages back.
         self.entry.signal.note_mail(seq);
-        self.ack_seqs_up_to(seq, AckTiming::AtOnce).await
-    }
-
-    async fn remove_messages(
-        &self,
-        up_to_seq: u64,
-        seqs: Vec<u64>,
-        timing: AckTiming,
-    ) -> Result<(), DirectoryError> {
-        self.check_open()?;
-        let ack = Ack { device: self.device().clone(), epoch: self.session.epoch, up_to_seq, seqs };
-        if self.directory().backend.ack(ack, timing).await? {
-            return Ok(());
-        }
-        // The news of the end is still on its way. If a look-up finds no reason, it is `Released`.
-        if self.check_session().await.is_err() || self.end_reason().is_none() {
-            self.entry.signal.end(self.session.epoch, ConnectionEnd::Released);
-        }
-        self.check_open()
+        self.ack_seqs(seq, Vec::new(), AckTiming::AtOnce).await
     }
 
     /// Why the connection has ended. `None` while it holds the device's session.
@@ -404,17 +386,12 @@ pub trait WindowedConnection {
         limits: PageLimits,
     ) -> impl Future<Output = Result<Vec<Message>, DirectoryError>> + Send;
 
-    /// Like [`Connection::ack`], for a caller that keeps only the seqs that this connection has handed out.
-    fn ack_seq(
+    /// Removes all messages up to `up_to_seq`, and those with the at most 1,024 `seqs`. The caller has
+    /// checked that this connection has handed them out.
+    fn ack_seqs(
         &self,
-        seq: u64,
-        timing: AckTiming,
-    ) -> impl Future<Output = Result<(), DirectoryError>> + Send;
-
-    /// Like [`Connection::ack_up_to`], for a caller that has checked that the seq was handed out.
-    fn ack_seqs_up_to(
-        &self,
-        seq: u64,
+        up_to_seq: u64,
+        seqs: Vec<u64>,
         timing: AckTiming,
     ) -> impl Future<Output = Result<(), DirectoryError>> + Send;
 }
@@ -432,12 +409,22 @@ impl WindowedConnection for Connection {
         Ok(page.into_iter().map(|stored| self.hand_out(stored)).collect())
     }
 
-    async fn ack_seq(&self, seq: u64, timing: AckTiming) -> Result<(), DirectoryError> {
-        self.remove_messages(0, vec![seq], timing).await
-    }
-
-    async fn ack_seqs_up_to(&self, seq: u64, timing: AckTiming) -> Result<(), DirectoryError> {
-        self.remove_messages(seq, Vec::new(), timing).await
+    async fn ack_seqs(
+        &self,
+        up_to_seq: u64,
+        seqs: Vec<u64>,
+        timing: AckTiming,
+    ) -> Result<(), DirectoryError> {
+        self.check_open()?;
+        let ack = Ack { device: self.device().clone(), epoch: self.session.epoch, up_to_seq, seqs };
+        if self.directory().backend.ack(ack, timing).await? {
+            return Ok(());
+        }
+        // The news of the end is still on its way. If a look-up finds no reason, it is `Released`.
+        if self.check_session().await.is_err() || self.end_reason().is_none() {
+            self.entry.signal.end(self.session.epoch, ConnectionEnd::Released);
+        }
+        self.check_open()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Windows, full pipes, and the ways in which a pipe ends.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::executor::block_on;
 use serde_json::{Value, json};
@@ -54,6 +54,21 @@ fn each_acknowledgement_makes_room_for_one_message() {
     parent.connect(2, "bob");
     parent.expect(&json!({"id": id(0)}));
     parent.expect(&json!({"id": id(2)}));
+}
+
+#[test]
+fn a_lone_acknowledgement_removes_its_message_without_a_further_line() {
+    let mut parent = TestParent::start();
+    fill_mailbox_of_bob(&parent, [MessageKind::Content]);
+    parent.connect(1, "bob");
+    let message = parent.expect(&json!({"type": "message"}));
+    parent.write(&ack_line(&message));
+    let directory = parent.store.directory();
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while block_on(directory.devices("bob")).unwrap()[0].waiting_messages > 0 {
+        assert!(Instant::now() < deadline, "the message still waits");
+        std::thread::sleep(Duration::from_millis(5));
+    }
 }
 
 #[test]
