@@ -310,7 +310,7 @@ impl<'a> ReplicaLayout<'a> {
         self.find_best_move(shard, from, |node| node.is_sound && has_room(node.id))
     }
 
-    /// The snapshot stays on the disk until it is imported.
+    /// A replica needs its size once more: for a compaction, or for a snapshot beside its old files.
     fn size_on_arrival(&self, shard: u32) -> ResourceBytes {
         let size = self.size(shard);
         ResourceBytes { disk: size.disk.saturating_mul(2), ..size }

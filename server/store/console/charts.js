@@ -99,7 +99,8 @@ function describeKinds({ memory_bytes, memory_by_kind }) {
   const notable = Object.entries(memory_by_kind)
     .filter(([, bytes]) => bytes > memory_bytes * NOTABLE_KIND_SHARE)
     .sort(([, a], [, b]) => b - a);
-  return notable.map(([kind, bytes]) => `${kind.replace("_", " ")} ${formatBytes(bytes)}`).join(" · ");
+  const parts = notable.map(([kind, bytes]) => `${kind.replace("_", " ")} ${formatBytes(bytes)}`);
+  return parts.join(" · ");
 }
 
 /** The keys, and the memory of all stored data against the room of the cluster. */

@@ -18,16 +18,19 @@ use switchboard_api::v1::{
     self, CatchUpStatus, catch_up_status::Phase, list_nodes_response, list_shards_response as list,
 };
 use switchboard_controller::RoomChange;
-use switchboard_engine::internal::{ApiKeyId, ApiKeyInfo, NodeInfo, NodeState, ShardRange};
+use switchboard_engine::internal::{
+    ApiKeyId, ApiKeyInfo, NodeInfo, NodeState, ShardRange, StateMemory,
+};
 use switchboard_node::{
     ClusterHistory, EventKind, Forwarder, Leaders, NodeHealth, NodeValues, PeerNodes, Replicas,
-    StoreNode, describe_alarm, estimate_memory, has_refused_api_key, hex, node_infos,
+    StoreNode, describe_alarm, has_refused_api_key, hex, node_infos,
 };
 use switchboard_raft::{CatchUpPhase, CatchUpProgress, NodeId};
 use switchboard_service::{CertificateDates, explain_nearest_expiry, unix_seconds};
 use tonic::Status;
 
 use super::backup_schedule::explain_overdue_backup;
+use super::snapshot_alarm::explain_snapshot_problems;
 use crate::limits;
 
 /// What to do about a node that still runs after its removal.
@@ -145,12 +148,11 @@ impl NodeStatuses {
             let mut state = group.shard().stats();
             let mut values = group.shard().value_stats();
             let mut data_bytes = group.shard().live_bytes();
-            let mut memory_bytes = estimate_memory(&group);
+            let mut memory = group.shard().memory();
             if self.replicas.shares_replica(shard, &group) {
                 values.values = 0;
-                values.memory_bytes = 0;
                 data_bytes = 0;
-                memory_bytes = 0;
+                memory = StateMemory::default();
                 state.users = 0;
                 state.sessions = 0;
                 state.messages = 0;
@@ -172,9 +174,10 @@ impl NodeStatuses {
                 dedup_horizon_ms: state.dedup_horizon_ms,
                 log_time_ms: state.log_time_ms,
                 values: values.values,
-                value_memory_bytes: values.memory_bytes,
+                value_memory_bytes: memory.values,
                 data_bytes,
-                memory_bytes,
+                memory_bytes: memory.total(),
+                memory_by_kind: Some(describe_memory(memory)),
             }
         });
         let shards = shards.collect();
@@ -209,6 +212,7 @@ impl NodeStatuses {
             alarm_names: alarms.iter().map(|(name, _)| (*name).to_owned()).collect(),
             alarms: alarms.into_iter().map(|(_, text)| text).collect(),
             value_memory_bytes_max: self.values.memory_bytes_max(),
+            memory_bytes_max: self.values.state_memory_bytes_max(),
             node_value_bytes_max: self.values.own_memory_bytes_max(),
             value_traffic: Some(self.values.traffic().sum_of_last(limits::STATUS_TRAFFIC_SECONDS)),
             has_messenger: self.replicas.read_meta(|meta| meta.gateways().next().is_some()),
@@ -228,6 +232,8 @@ impl NodeStatuses {
         }
         let mut alarms = self.peers.alarms();
         alarms.extend(self.replicas.raft().health().iter().filter_map(describe_alarm));
+        alarms
+            .extend(explain_snapshot_problems(&self.replicas).map(|text| (alarm::SNAPSHOT, text)));
         alarms.extend(self.replicas.explain_idle_cell().map(|text| (alarm::CELL, text)));
         alarms.extend(self.list_memory_alarms());
         let panics = self.replicas.raft().options().tasks.explain_panics();
@@ -463,6 +469,11 @@ impl NodeStatuses {
         });
         v1::ListShardsResponse { shards: shards.collect() }
     }
+}
+
+fn describe_memory(memory: StateMemory) -> v1::MemoryByKind {
+    let StateMemory { values: _, messages, users, keys, lists, message_ids, marks } = memory;
+    v1::MemoryByKind { messages, users, keys, lists, message_ids, marks }
 }
 
 fn describe_certificate(dates: &CertificateDates) -> v1::CertificateStatus {

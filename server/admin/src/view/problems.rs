@@ -210,6 +210,9 @@ fn check_node_alarms(view: &ClusterView, node: &NodeView, items: &mut Vec<Cluste
             item.manual = "docs/operations/resize.md#rebalance".to_owned();
             item.action = view.moves.is_empty().then_some(RemedyAction::Rebalance);
         }
+        if raised.name == alarm::MEMORY {
+            item.manual = "docs/operations/monitor.md#the-memory-fills-up".to_owned();
+        }
         items.push(item);
     }
 }

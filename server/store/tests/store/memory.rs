@@ -40,11 +40,11 @@ impl Container {
         fs::rename(new, path).unwrap();
     }
 
-    fn resize(&self, limit_mib: u64) {
+    pub(crate) fn resize(&self, limit_mib: u64) {
         self.write("sys/memory.max", &(limit_mib << 20).to_string());
     }
 
-    fn set_resident_kib(&self, kib: u64) {
+    pub(crate) fn set_resident_kib(&self, kib: u64) {
         self.write("proc/self/status", &format!("VmRSS: 99999999 kB\nRssAnon: {kib} kB"));
     }
 
@@ -79,7 +79,7 @@ async fn wait_for_limit(store: &TestStore, is_expected: impl Fn(u64) -> bool) {
     wait_until("the limit", async || is_expected(values.memory_bytes_max())).await;
 }
 
-async fn wait_for_alarm(store: &TestStore, name: &str, part: &str) {
+pub(crate) async fn wait_for_alarm(store: &TestStore, name: &str, part: &str) {
     let alarms = || store.server.admin().statuses.alarms();
     wait_until(part, async || alarms().iter().any(|it| it.0 == name && it.1.contains(part))).await;
 }
@@ -119,7 +119,7 @@ async fn resident_memory_warns_while_a_split_fits_and_then_stops_values_from_gro
     container.set_resident_kib(6_000);
     wait_for_alarm(&store, "split_memory", "shard split").await;
     container.set_resident_kib(9_500);
-    wait_for_alarm(&store, "memory", "values cannot grow").await;
+    wait_for_alarm(&store, "memory", "its data cannot grow").await;
     wait_until("a refusal", async || client.call("APPEND 1 x").await.starts_with("-OOM")).await;
     client.expect(&format!("{} => OK\nDEL 2 => 1\nSET new x => -OOM", set(0))).await;
     container.set_resident_kib(4_000);
@@ -192,7 +192,7 @@ async fn after_a_split_the_keys_of_one_tag_may_fill_the_limit_but_not_exceed_it(
 }
 
 /// The first three containers found a cluster of four shards, and the others are added to it.
-async fn start_grown_cluster(containers: &[Container]) -> TestStores {
+pub(crate) async fn start_grown_cluster(containers: &[Container]) -> TestStores {
     let mut nodes = TestStores::default();
     for (node_id, container) in (1..).zip(containers) {
         let dir = tempfile::tempdir().unwrap();
@@ -213,7 +213,7 @@ async fn start_grown_cluster(containers: &[Container]) -> TestStores {
 }
 
 /// Returns the plan that was made before, when all nodes answered.
-async fn rebalance(store: &TestStore) -> v1::PlanRebalanceResponse {
+pub(crate) async fn rebalance(store: &TestStore) -> v1::PlanRebalanceResponse {
     let mut cluster = store.cluster.clone();
     let plan = wait_for("a complete plan", async || {
         let plan = cluster.plan_rebalance(v1::PlanRebalanceRequest::default()).await.ok()?;
@@ -251,7 +251,7 @@ async fn the_alarm_on_memory_advises_the_rebalance_that_makes_room() {
     wait_for_limit(first, |bytes| bytes.abs_diff(SMALL_LIMIT) < 4).await;
     let mut client = RespClient::connect(first).await;
     assert!(fill(&mut client, 1_300).await < 1_300);
-    let advice = "With `switchboard shard rebalance`, the room for values rises from 3 to 6 MiB";
+    let advice = "With `switchboard shard rebalance`, the room in memory rises from 3 to 6 MiB";
     wait_for_alarm(first, "memory", advice).await;
 
     let plan = rebalance(first).await;
