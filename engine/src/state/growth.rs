@@ -109,7 +109,7 @@ impl ReplicatedState {
         let own_level = self.find_fullest_level(command.unmarked());
         let mark_level = match self.mark_need(command) {
             MarkNeed::None => return levels.state <= own_level,
-            MarkNeed::ForDrain => return true,
+            MarkNeed::Repeat | MarkNeed::ForDrain => return true,
             MarkNeed::New => find_level_of_mark(command.unmarked(), own_level),
         };
         // Otherwise a flood of other calls could use up the reserve of the marks.

@@ -21,8 +21,9 @@ use crate::{
 /// Whether a command would add a mark, if it were applied next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MarkNeed {
-    /// The command has a mark already, or leaves none.
     None,
+    /// The command has a mark already, and so changes nothing.
+    Repeat,
     /// The command leaves a mark, and removes waiting messages, or is a login that gets some.
     ForDrain,
     New,
@@ -38,12 +39,13 @@ impl ReplicatedState {
     }
 
     pub(crate) fn mark_need(&self, command: &Command) -> MarkNeed {
-        let is_unmarked = |id| self.find_mark(id).is_none();
+        let has_mark = |id| self.find_mark(id).is_some();
         match command {
-            Command::CancelClaim(cancel) if cancel.mark_id().is_some_and(is_unmarked) => {
+            Command::CancelClaim(cancel) if !cancel.mark_id().is_some_and(has_mark) => {
                 MarkNeed::New
             }
-            Command::Marked(marked) if is_unmarked(marked.id) => {
+            Command::Marked(marked) if has_mark(marked.id) => MarkNeed::Repeat,
+            Command::Marked(marked) => {
                 let next_position = self.header.read().last_position().saturating_add(1);
                 if !leaves_mark(marked, next_position, self.format()) {
                     MarkNeed::None

@@ -119,6 +119,6 @@ fn a_mark_is_for_the_drain_only_if_its_call_removes_messages() {
         assert_eq!(state.mark_need(&ack(5, u64::MAX, &[])), MarkNeed::New, "another epoch");
         assert_eq!(state.mark_need(&ack(0, 1, &[u64::MAX])), MarkNeed::New, "other seqs");
         apply(&state, &removal);
-        assert_eq!(state.mark_need(&removal), MarkNeed::None);
+        assert_eq!(state.mark_need(&removal), MarkNeed::Repeat);
     }
 }
