@@ -6,14 +6,16 @@
 //! 4. Remove the files that only the previous checkpoint used. Purge the log if
 //!    `purge_after_checkpoint` is set.
 
-use std::{collections::BTreeSet, sync::atomic::Ordering};
+use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
+
+use parking_lot::MutexGuard;
 
 use super::{
     CheckpointError, Shard,
     snapshot_writer::{SnapshotWriter, WrittenUsers},
 };
 use crate::{
-    budget::{Urgency, pause_if_due},
+    budget::{Urgency, is_job_urgent, pause_if_due},
     limits::{BODY_FILE_SMALL_BYTES, BODY_FILES_SMALL_MAX},
     log::{LogId, Record},
     planted,
@@ -25,6 +27,9 @@ use crate::{
         state_sections::{ACCESS, MARKS, PRIMARY_LOGINS, REVOCATIONS, write_header, write_meta},
     },
 };
+
+/// How often a checkpoint that waits for its turn looks whether an import has emptied the shard.
+const IMPORT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A durable checkpoint that the state in memory does not refer to yet.
 pub(super) struct WrittenCheckpoint {
@@ -40,7 +45,7 @@ impl Shard {
     /// See [`CheckpointError`]. After an error, the newest durable checkpoint remains valid, and a
     /// later checkpoint removes leftover files.
     pub fn checkpoint(&self) -> Result<LogId, CheckpointError> {
-        let _guard = self.lock_checkpoints();
+        let _guard = self.lock_checkpoints_unless_empty().ok_or(CheckpointError::Empty)?;
         self.check_not_being_removed()?;
         let at = self.applied().ok_or(CheckpointError::Empty)?;
         if let Some(newest) = self.checkpoint_meta().filter(|newest| newest.at >= at) {
@@ -50,6 +55,18 @@ impl Shard {
         }
         let sizes = self.body_files.read_plain_sizes()?;
         self.take_checkpoint(self.find_body_files_to_rewrite(&sizes), &sizes)
+    }
+
+    /// Does not wait for an import that has emptied the shard. That import may itself wait for disk
+    /// space, which only the caller's work on other shards can free.
+    pub(super) fn lock_checkpoints_unless_empty(&self) -> Option<MutexGuard<'_, ()>> {
+        let _hurry = is_job_urgent().then(|| self.budget.hurry());
+        loop {
+            let guard = self.checkpoint_lock.try_lock_for(IMPORT_CHECK_INTERVAL);
+            if guard.is_some() || self.applied().is_none() {
+                return guard;
+            }
+        }
     }
 
     /// The caller must hold `checkpoint_lock`.

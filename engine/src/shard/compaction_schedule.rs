@@ -6,7 +6,7 @@
 //!
 //! | a compaction is due | if |
 //! |---|---|
-//! | for space | at least half of the data is dead; the log counts only while the store is idle |
+//! | for space | at least half of the data is dead; the log counts only while it is idle and not needed |
 //! | for writes | the disk is almost full, and a small part of the data is dead |
 //! | for a snapshot | the dead data and the log take the room that a refused snapshot lacks |
 //! | for erasure | [`COMPACTION_INTERVAL`] has passed |
@@ -47,6 +47,7 @@ pub struct CompactionSchedule {
     dead_bytes_min: u64,
     /// See [`Self::set_lacking_bytes`].
     lacking_bytes: Option<u64>,
+    is_log_needed: bool,
     /// The monotonic time of the next compaction for erasure.
     deadline: Duration,
     /// The monotonic time of the last round.
@@ -70,6 +71,7 @@ impl CompactionSchedule {
             clock,
             dead_bytes_min: checkpoint_bytes / DEAD_BYTES_DIVISOR,
             lacking_bytes: None,
+            is_log_needed: false,
             deadline: now.saturating_add(COMPACTION_AFTER_OPEN),
             round_at: now,
             applied: 0,
@@ -83,6 +85,11 @@ impl CompactionSchedule {
     /// Says how much more disk space a snapshot needs, if one was refused.
     pub fn set_lacking_bytes(&mut self, bytes: Option<u64>) {
         self.lacking_bytes = bytes;
+    }
+
+    /// Says whether another replica waits for entries. The log then is no dead data while there is space.
+    pub fn set_log_needed(&mut self, is_needed: bool) {
+        self.is_log_needed = is_needed;
     }
 
     /// Whether to compact now. If so, call [`Self::finish`] afterwards.
@@ -106,7 +113,7 @@ impl CompactionSchedule {
         let live: u64 = shards.iter().map(|shard| shard.live_bytes()).sum();
         let dead: u64 = shards.iter().map(|shard| shard.dead_bytes()).sum();
         let makes_room = self.lacking_bytes.is_some_and(|it| dead + log.surplus_bytes() >= it);
-        let counts_log = is_idle || space.level != SpaceLevel::Ample;
+        let counts_log = (is_idle && !self.is_log_needed) || space.level != SpaceLevel::Ample;
         let dead = dead + if counts_log { log.surplus_bytes() } else { 0 };
         let is_worthwhile = makes_room || dead > live.max(self.dead_bytes_min);
         self.worthwhile_rounds = if is_worthwhile { self.worthwhile_rounds + 1 } else { 0 };

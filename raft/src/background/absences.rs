@@ -11,6 +11,9 @@
 //!   the segments, so one kept entry also keeps what other groups write later.
 //! - The disk has room for as much log again.
 //!
+//! Meanwhile the group takes no checkpoint, which would only copy the kept bodies. The price is that a
+//! start replays the kept log.
+//!
 //! Only the checkpointer's own purges ask. A compaction purges regardless, because erased data must
 //! leave. So does the rebuild of a wrong replica.
 
@@ -41,15 +44,26 @@ struct ReplicaPosition {
     /// The index of the latest sample.
     reported_index: u64,
     advanced_at: Instant,
+    /// This node's applied index at the latest sample. A replica that reaches it by the next is current.
+    goal_index: u64,
+    is_current: bool,
 }
 
 impl ReplicaPosition {
     fn new(index: u64) -> Self {
-        Self { safe_index: index, reported_index: index, advanced_at: Instant::now() }
+        Self {
+            safe_index: index,
+            reported_index: index,
+            advanced_at: Instant::now(),
+            goal_index: index,
+            is_current: false,
+        }
     }
 
     /// `last_index` is `None` if the replica is silent. `applied_index` is that of this node.
     fn observe(&mut self, last_index: Option<u64>, applied_index: u64) {
+        self.is_current = last_index.is_some_and(|index| index >= self.goal_index);
+        self.goal_index = applied_index;
         let earlier_index = self.reported_index;
         if let Some(last_index) = last_index {
             // A later entry may not be committed.
@@ -126,29 +140,35 @@ impl Absences {
             total.bytes += kept.bytes;
             total.snapshot_bytes += kept.snapshot_bytes;
         }
-        if total.is_affordable(excess_bytes, space) { bounds } else { BTreeMap::new() }
+        let is_kept = total.entries == 0 || total.is_affordable(excess_bytes, space);
+        if is_kept { bounds } else { BTreeMap::new() }
     }
 
-    /// The lowest index after which a replica needs the log, and is better off with it.
+    /// The lowest index after which a replica needs the log, and is better off with it. What a current
+    /// replica needs is released within a moment, so it neither costs nor saves anything.
     fn find_furthest_behind(&self, group: &Group) -> Option<(u64, KeptLog)> {
         let id = group.id();
         let served = purged_index(group)..applied_index(group);
         let positions = self.positions.range((id, 0)..=(id, NodeId::MAX)).map(|(_, it)| it);
         let awaited =
             positions.filter(|it| it.may_return_soon() && it.reported_index >= served.start);
-        let measure = |index: u64| {
+        let measure = |position: &ReplicaPosition| {
+            let index = position.safe_index.max(served.start);
+            let entries = served.end.checked_sub(index).filter(|entries| *entries > 0)?;
             let snapshot_bytes = group.shard().snapshot_bytes();
             // The exact count visits each entry.
             let mut bytes = group.log().retained_bytes(id);
             if bytes >= snapshot_bytes {
                 bytes = group.log().count_bytes_after(id, index);
             }
-            let kept = KeptLog { entries: served.end - index, bytes, snapshot_bytes };
+            let kept = if position.is_current {
+                KeptLog::default()
+            } else {
+                KeptLog { entries, bytes, snapshot_bytes }
+            };
             (bytes < snapshot_bytes).then_some((index, kept))
         };
-        let behind =
-            awaited.map(|it| it.safe_index.max(served.start)).filter(|it| *it < served.end);
-        behind.filter_map(measure).min_by_key(|(index, _)| *index)
+        awaited.filter_map(measure).min_by_key(|(index, _)| *index)
     }
 }
 
@@ -178,6 +198,10 @@ mod tests {
         assert_eq!(observe(Some(20), 20), 10);
         assert_eq!(observe(None, 30), 10);
         assert_eq!(observe(Some(0), 40), 0, "an empty disk");
+        for (last_index, is_current) in [(Some(40), true), (Some(49), false), (None, false)] {
+            position.observe(last_index, 50);
+            assert_eq!(position.is_current, is_current);
+        }
     }
 
     #[tokio::test(start_paused = true)]

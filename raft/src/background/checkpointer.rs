@@ -156,6 +156,8 @@ pub(crate) struct Checkpointer {
     groups: Arc<GroupTable>,
     health: Arc<HealthBoard>,
     absences: Absences,
+    /// The last index that each group may purge for the sake of other replicas, as of the last turn.
+    purge_bounds: BTreeMap<GroupId, u64>,
     /// For each group, the log bytes that were kept after its last checkpoint because other
     /// replicas may need them.
     unpurged_bytes: HashMap<GroupId, u64>,
@@ -172,6 +174,7 @@ impl Checkpointer {
             groups,
             health,
             absences: Absences::default(),
+            purge_bounds: BTreeMap::new(),
             unpurged_bytes: HashMap::new(),
         }
     }
@@ -188,6 +191,7 @@ impl Checkpointer {
             for group in self.groups.all() {
                 review_catch_ups(&group, self.policy.log_bytes).await;
             }
+            compactor.schedule.set_log_needed(!self.purge_bounds.is_empty());
             if compactor.step().await {
                 interval.reset_after(CHECKPOINT_INTERVAL / 10);
             }
@@ -208,21 +212,17 @@ impl Checkpointer {
         }
     }
 
-    fn find_purge_bounds(
-        &mut self,
-        groups: &[Arc<Group>],
-        log: &LogStats,
-    ) -> BTreeMap<GroupId, u64> {
+    fn update_purge_bounds(&mut self, groups: &[Arc<Group>], log: &LogStats) {
         self.absences.sample(groups, &self.health.view());
         let excess_bytes = log.bytes_total.saturating_sub(self.policy.log_bytes);
-        self.absences.find_purge_bounds(groups, excess_bytes, log.space)
+        self.purge_bounds = self.absences.find_purge_bounds(groups, excess_bytes, log.space);
     }
 
     fn choose_group(&mut self) -> Option<(Arc<Group>, CheckpointChoice, CheckpointCandidate)> {
         let groups = self.groups.all();
         let log = groups.first()?.log().clone();
         let stats = log.stats();
-        let purge_bounds = self.find_purge_bounds(&groups, &stats);
+        self.update_purge_bounds(&groups, &stats);
         let oldest = stats.oldest.map_or_else(Vec::new, |oldest| oldest.groups);
         let policy = self.policy.for_space(stats.space.level);
         let shards = groups.iter().filter(|group| group.id() != META_GROUP).count();
@@ -238,7 +238,7 @@ impl Checkpointer {
             let can_free = applied > checkpoint || log.group_state(group.id()).purged < checkpoint;
             // An import empties the shard, and would hold up this task until it ends.
             let is_importing = applied.is_none();
-            let purge_index_max = purge_bounds.get(&group.id()).copied().unwrap_or(u64::MAX);
+            let purge_index_max = self.purge_bounds.get(&group.id()).copied().unwrap_or(u64::MAX);
             let is_kept = checkpoint.is_some_and(|at| at.index > purge_index_max);
             if can_free && !is_importing && !is_kept && !must_keep_log(group) {
                 let last_checkpoint_bytes = match stats.space.level {

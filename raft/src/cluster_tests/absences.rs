@@ -12,7 +12,7 @@ use super::network::TestNetwork;
 use super::{LocalCluster, assert_replicas_agree, wait_until};
 use crate::NodeId;
 use crate::group::Group;
-use crate::limits::CHECKPOINT_INTERVAL;
+use crate::limits::{CHECKPOINT_INTERVAL, SEGMENT_BYTES_MIN};
 use crate::openraft::snapshot::{SnapshotObstacle, SnapshotProblem};
 
 const GROUP: u32 = 1;
@@ -35,7 +35,7 @@ impl Absence {
         let network = TestNetwork::for_paused_time().with_frequent_checkpoints(100 << 10);
         let cluster = LocalCluster::start_nodes_on(network, 3).await.bootstrap(3).await;
         for number in 0..BACKLOG_VALUES {
-            put(&cluster, number).await;
+            put_into(&cluster, GROUP, number).await;
         }
         // The balancer gives each group its lasting leader, and a compaction ends.
         sleep(Duration::from_secs(15)).await;
@@ -52,7 +52,7 @@ impl Absence {
     /// Overwrites values, and gives the checkpointer a turn after each.
     async fn write(&self, count: u32) {
         for number in 0..count {
-            put(&self.cluster, number % BACKLOG_VALUES).await;
+            put_into(&self.cluster, GROUP, number % BACKLOG_VALUES).await;
             sleep(CHECKPOINT_INTERVAL).await;
         }
     }
@@ -71,12 +71,12 @@ impl Absence {
     }
 }
 
-async fn put(cluster: &LocalCluster, number: u32) {
+async fn put_into(cluster: &LocalCluster, group: u32, number: u32) {
     let key = ValueKey::new(b"", b"", &number.to_be_bytes()).expect("a short key");
     let put = ValueOperation::Put(vec![7; VALUE_BYTES].into());
     let command = Command::WriteValue(WriteValue::new(key, put, Expiry::Never));
     loop {
-        let leader = cluster.wait_for_leader(GROUP).await;
+        let leader = cluster.wait_for_leader(group).await;
         if leader.propose(vec![command.clone()]).expect("room").await.is_ok() {
             return;
         }
@@ -99,6 +99,19 @@ async fn a_short_absence_needs_no_snapshot_even_from_another_leader() {
     cluster.network.reconnect_all();
     absence.write(FEW_VALUES).await;
     assert!(present.status().purged >= missed, "the log is purged again");
+    assert!(!absence.end().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_node_does_not_take_the_kept_log_for_dead_data() {
+    let absence = Absence::begin().await;
+    absence.write(FEW_VALUES).await;
+    // Another group fills a segment, which is more than all data.
+    for _ in 0..SEGMENT_BYTES_MIN as usize / VALUE_BYTES {
+        put_into(&absence.cluster, GROUP + 1, 0).await;
+    }
+    sleep(Duration::from_secs(10)).await;
+    assert!(absence.leader.log().stats().segments > 1);
     assert!(!absence.end().await);
 }
 

@@ -104,7 +104,8 @@ fn an_import_in_place_goes_on_after_each_write_that_finds_the_disk_full() {
     let capacity = AtomicU64::new(replica.files.used());
     replica.files.set_capacity(Some(replica.files.used()));
     let add_room = |_: &(dyn std::error::Error + 'static)| {
-        replica.files.set_capacity(Some(capacity.fetch_add(4_096, Ordering::Relaxed)));
+        assert!(replica.shard.checkpoint().is_err(), "a checkpoint does not wait for the import");
+        replica.files.set_capacity(Some(capacity.fetch_add(32 << 10, Ordering::Relaxed)));
         true
     };
     replica.shard.import_in_place(&mut &export[..], &add_room).unwrap();

@@ -202,32 +202,32 @@ pub(crate) async fn receive(
     let id = (sender_run, number);
     let group = group.ok_or_else(errors::not_initialized)?;
     let vote = decode_vote(&header.vote).map_err(|error| errors::invalid_peer_message(&error))?;
-    // The part of another snapshot is deleted first, because it may take the room for this one.
-    let partials = partial_snapshots.clone();
-    let replica = group.clone();
-    let prepare = move || {
-        let earlier = partials.take(group_id, id, offset);
-        replica.reserve_snapshot_room(size, offset).map(|reservation| (earlier, reservation))
-    };
-    let prepared = tokio::task::spawn_blocking(prepare).await;
-    let prepared = prepared.map_err(|error| errors::invalid_peer_message(&error))?;
-    let (earlier, reservation) = prepared.map_err(|error| errors::no_room_for_snapshot(&error))?;
-    let (chunks, received_chunks) = mpsc::channel::<Bytes>(limits::SNAPSHOT_CHUNKS_AHEAD_MAX);
+    let urgency = decode_urgency(header.urgency());
+    let budget = node.log().budget().clone();
+    let tasks = node.options().tasks.clone();
     let node = node.clone();
     let partials = partial_snapshots.clone();
     let replica = group.clone();
-    let urgency = decode_urgency(header.urgency());
+    // The room is checked last. Until then, another snapshot of this group may take it.
+    let prepare = move || {
+        let partial = match partials.take(group_id, id, offset) {
+            Some(partial) => Ok(partial),
+            None if offset == 0 => node.begin_snapshot(&replica, urgency),
+            None => Err(io::ErrorKind::NotFound.into()),
+        };
+        let partial = partial.map_err(|error| errors::invalid_peer_message(&error))?;
+        let reserved = replica.reserve_snapshot_room(size, offset);
+        Ok::<_, Status>((partial, reserved.map_err(|error| errors::no_room_for_snapshot(&error))?))
+    };
+    let prepared = tokio::task::spawn_blocking(prepare).await;
+    let (mut partial, reservation) =
+        prepared.map_err(|error| errors::invalid_peer_message(&error))??;
+    let (chunks, received_chunks) = mpsc::channel::<Bytes>(limits::SNAPSHOT_CHUNKS_AHEAD_MAX);
+    let partials = partial_snapshots.clone();
     let room = reservation.clone();
     // The thread itself keeps the received part, because a broken connection may cancel this call.
     let writing = tokio::task::spawn_blocking(move || {
-        let mut partial = match earlier {
-            Some(partial) => partial,
-            None if offset == 0 => node.begin_snapshot(&replica, urgency)?,
-            None => return Err(io::ErrorKind::NotFound.into()),
-        };
-        let _job = node.log().budget().begin_job(urgency, size);
-        let tasks = node.options().tasks.clone();
-        drop((node, replica));
+        let _job = budget.begin_job(urgency, size);
         if write_chunks(&mut partial, &room, received_chunks)? {
             return partial.finish_loading();
         }
