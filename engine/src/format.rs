@@ -29,7 +29,9 @@
 //! | | revocations without a limit, flags of revoked sessions, `RevokeRemovedDevice` |
 //! | 11 | `ClaimWithUserToken`, `ClaimSharedWithUserToken`, revocations that a removal does not replace |
 //! | | `StepEffects` above 1.75 MiB |
-//! | | ended tabs, `ResumeTab`, the mark of an unused primary device |
+//! | | no limit for the number of marks; no mark for an ack of earlier seqs |
+//! | | ended tabs, `ResumeTab`, the mark of an unused primary device, the logins of primary devices |
+//! | | one record in an export for all copies of a message |
 
 pub mod replayed;
 
@@ -43,9 +45,14 @@ pub const FORMAT_NEWEST: u32 = 11;
 pub(crate) const FORMAT_LARGE_STEPS: u32 = 11;
 /// The first format in which a claim can say that its token names no device.
 pub(crate) const FORMAT_USER_TOKENS: u32 = 11;
+/// From this format on, a shard keeps each mark for its whole life, and an ack of earlier seqs leaves none.
+pub(crate) const FORMAT_LASTING_MARKS: u32 = 11;
 /// The first format in which a tab outlives its session, and can be resumed.
 pub(crate) const FORMAT_RESUMED_TABS: u32 = 11;
-/// From this format on, a user whose first device is not the primary one is marked.
+/// From this format on, an export has the record of a message once, and not once for each device.
+pub(crate) const FORMAT_SHARED_BODIES: u32 = 11;
+/// From this format on, a user whose first device is not the primary one is marked, and the logins of
+/// primary devices are remembered.
 pub(crate) const FORMAT_UNUSED_PRIMARY: u32 = 11;
 
 const _: () =

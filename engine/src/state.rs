@@ -15,6 +15,7 @@
 //! | `values` | the key-value store |
 //! | `messaging` | the messenger's users: sessions, mailboxes, keys and access lists |
 //! | `marks`, `repeats` | let a call take effect once, however late its attempts arrive |
+//! | `memory`, `growth` | count the memory of each kind of data; say which commands may take more |
 //! | `hand_over` | gives half of the users to a new group |
 //! | `meta` | nodes, gateways and the placement of replicas |
 //! | `seqlock` | lets readers without a lock detect a concurrent write |
@@ -27,9 +28,11 @@
 //! Message bodies are not part of this state. It stores only their locations on disk.
 
 mod apply;
+mod growth;
 mod hand_over;
 mod header;
 mod marks;
+mod memory;
 mod messaging;
 mod meta;
 mod repeats;
@@ -38,9 +41,11 @@ mod snapshot;
 mod values;
 
 pub use apply::ApplyError;
+pub use growth::{MemoryGauge, MemoryLevel, MemoryLevels};
 pub(crate) use header::GroupHeader;
 pub use header::{HandOver, HandOverPhase};
 pub(crate) use marks::MarkBuckets;
+pub use memory::StateMemory;
 pub(crate) use messaging::access::AccessTable;
 pub use messaging::access::{AccessMarks, AccessStatus, SenderAccess, StoredReport};
 pub(crate) use messaging::dedup::{
@@ -51,13 +56,14 @@ pub use messaging::device_keys::{LoginStatus, PublishedKeyStatus};
 pub use messaging::logins::RevokedSessions;
 pub(crate) use messaging::mailboxes::MailboxPage;
 pub use messaging::mailboxes::MailboxStat;
+pub(crate) use messaging::primary_logins::PrimaryLogins;
 pub(crate) use messaging::revocations::{RevocationList, Revocations};
 pub use messaging::sessions::{CompactUserPresence, UserPresence};
 pub use messaging::user_map::DeviceSessions;
 pub(crate) use messaging::user_map::{BulkLoader, SessionIndex};
 pub(crate) use messaging::users::{
-    DecodedUser, MessageLocation, QueuedMessage, UserDecodeContext, UserRecord, decode_user_count,
-    decode_users, encode_user, encode_user_count, put_location,
+    DecodedUser, LiveRecord, MessageLocation, QueuedMessage, UserDecodeContext, UserRecord,
+    decode_user_count, decode_users, encode_user, encode_user_count, put_location,
 };
 pub use messaging::users::{MailboxHistory, SessionRecord};
 pub use meta::{
@@ -97,15 +103,21 @@ use self::{
 };
 use crate::{
     command::Rules,
-    format::FORMAT_RESUMED_TABS,
+    format::{FORMAT_RESUMED_TABS, FORMAT_SHARED_BODIES},
     limits::EXPIRED_REVOCATIONS_PER_ENTRY,
     log::{GroupId, LogId, Position},
     planted,
     value::{KeyRouting, ValueKey},
 };
 
-/// The bytes on disk that are assumed for a user, for a revocation, and for a message beyond its body.
+/// The bytes on disk that are assumed for a user and for a revocation.
 const STORED_RECORD_BYTES: u64 = 64;
+/// One copy of a message in a checkpoint, with its location.
+const STORED_COPY_BYTES: u64 = 44;
+/// What a message record has beyond its body, if the sender's name has about 20 bytes.
+const STORED_HEAD_BYTES: u64 = 48;
+/// A remembered message id in an export: its hash and its seq.
+const EXPORTED_ID_BYTES: u64 = 16 + 8;
 
 /// The values in this namespace say which cluster owns the storage of files. A restored copy must
 /// not inherit them.
@@ -191,6 +203,8 @@ pub(crate) struct ReplicatedState {
     /// Only `apply` holds this lock together with that of a user's bucket, so it may take them in
     /// either order.
     access: RwLock<AccessTable>,
+    /// No other lock is taken while this one is held.
+    primary_logins: RwLock<PrimaryLogins>,
     /// Held for one look-up or change, and never together with another lock.
     marks: RwLock<CallMarks>,
     /// Changes are rare, so each change replaces the whole value. Readers continue to use the value
@@ -211,6 +225,7 @@ impl ReplicatedState {
             dedup: Mutex::new(Dedup::default()),
             revocations: RwLock::default(),
             access: RwLock::default(),
+            primary_logins: RwLock::default(),
             marks: RwLock::default(),
             meta: RwLock::new(Arc::new(MetaState::default())),
             header: RwLock::new(header),
@@ -219,13 +234,14 @@ impl ReplicatedState {
     }
 
     pub(crate) fn sessions(&self) -> ShardSessions<'_> {
-        ShardSessions { users: &self.users }
+        ShardSessions { users: &self.users, primary_logins: &self.primary_logins }
     }
 
     pub(crate) fn logins(&self) -> ShardLogins<'_> {
         ShardLogins {
             header: &self.header,
             users: &self.users,
+            primary_logins: &self.primary_logins,
             revocations: &self.revocations,
             access: &self.access,
         }
@@ -235,6 +251,7 @@ impl ReplicatedState {
         ShardMailboxes {
             header: &self.header,
             users: &self.users,
+            primary_logins: &self.primary_logins,
             dedup: &self.dedup,
             access: &self.access,
             expired_messages: &self.expired_messages,
@@ -315,23 +332,60 @@ impl ReplicatedState {
         }
     }
 
+    pub(crate) fn memory(&self) -> StateMemory {
+        // Each lock is released before the next one is taken.
+        let mut memory = self.users.memory();
+        memory = memory + self.access.read().memory();
+        memory.lists += self.revocations.read().memory_bytes();
+        memory.users += self.primary_logins.read().memory_bytes();
+        memory.message_ids = self.dedup.lock().memory_bytes();
+        memory.marks = self.marks.read().memory_bytes();
+        memory.values = self.values.table.lock().stats().memory_bytes;
+        memory
+    }
+
     /// An estimate of what the state takes in a checkpoint and in body files.
     pub(crate) fn stored_bytes(&self) -> u64 {
         let totals = self.users.totals();
         let revocations = self.revocation_count() as u64;
-        let records =
-            (totals.users + totals.mailboxes.messages + revocations) * STORED_RECORD_BYTES;
-        records + totals.mailboxes.bytes + self.values.table.lock().size.stored
+        let record_bytes = (totals.users + revocations) * STORED_RECORD_BYTES;
+        let token_and_list_bytes = self.users.memory().keys;
+        let copy_bytes = totals.mailboxes.messages * STORED_COPY_BYTES;
+        let head_bytes = totals.mailboxes.minus(totals.repeated).messages * STORED_HEAD_BYTES;
+        let message_bytes = copy_bytes + head_bytes + totals.body_bytes();
+        record_bytes + token_and_list_bytes + message_bytes + self.values.table.lock().size.stored
     }
 
-    /// No message, tab, value or revocation expires before the returned time; `None` if nothing expires.
+    /// The bytes of message bodies and published keys, each counted once.
+    pub(crate) fn body_bytes(&self) -> u64 {
+        self.users.totals().body_bytes()
+    }
+
+    /// An estimate of the length of an export.
+    pub(crate) fn export_bytes(&self) -> u64 {
+        let id_bytes = self.dedup.lock().len() * EXPORTED_ID_BYTES;
+        let mark_bytes = self.marks.read().encoded_len();
+        // The access table is shorter in an export than in memory.
+        let access_bytes = self.access.read().memory().total();
+        let login_bytes = self.primary_logins.read().memory_bytes();
+        let mut bytes = self.stored_bytes() + id_bytes + mark_bytes + login_bytes + access_bytes;
+        if self.format() < FORMAT_SHARED_BODIES {
+            let repeated = self.users.totals().repeated;
+            bytes += repeated.messages * STORED_HEAD_BYTES + repeated.bytes;
+        }
+        bytes
+    }
+
+    /// No message, tab, value or revocation expires before the returned time, and only a few marks.
+    /// `None` if nothing expires.
     pub(crate) fn next_expiry_ms(&self) -> Option<u64> {
         let values = self.values.table.lock();
         let value_ms = if values.is_flushing() { Some(0) } else { values.next_expiry_ms() };
         drop(values);
         let revocation_ms = self.revocations.read().next_expiry_ms();
         let expiries_ms = self.users.next_expiries_ms().chain(value_ms).chain(revocation_ms);
-        expiries_ms.min().filter(|at_ms| *at_ms != u64::MAX)
+        let mark_ms = self.marks.read().next_due_ms();
+        expiries_ms.chain(mark_ms).min().filter(|at_ms| *at_ms != u64::MAX)
     }
 
     pub(crate) fn expired_messages(&self) -> u64 {
@@ -351,13 +405,16 @@ impl ReplicatedState {
         &mut self,
         dedup: Dedup,
         revocations: Revocations,
-        access: AccessTable,
+        mut access: AccessTable,
+        primary_logins: PrimaryLogins,
         marks: MarkBuckets,
         meta: MetaState,
     ) {
         *self.dedup.get_mut() = dedup;
         *self.revocations.get_mut() = revocations;
+        access.count_memory();
         *self.access.get_mut() = access;
+        *self.primary_logins.get_mut() = primary_logins;
         *self.marks.get_mut() = CallMarks::new(marks);
         *self.meta.get_mut() = Arc::new(meta);
     }

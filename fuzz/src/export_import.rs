@@ -3,7 +3,7 @@
 
 use switchboard_engine::{
     DeviceId, Rules,
-    internal::{Command, Shard},
+    internal::{Command, FORMAT_NEWEST, RaiseFormat, Shard},
 };
 
 use crate::{
@@ -16,14 +16,21 @@ use crate::{
 
 const MAGIC: &[u8; 8] = b"SBEXPT01";
 
-/// Returns the seed corpus: the exports of a shard with all kinds of data, of an empty shard, and of
-/// a shard with a large value.
+/// Returns the seed corpus: the exports of a shard with all kinds of data, of an empty shard, of a
+/// shard with a large value, and of one whose devices share their records.
 pub fn seeds() -> Vec<SeedInput> {
     let empty = FuzzReplica::new_initialized(Rules::default());
     let mut large = FuzzReplica::new_initialized(Rules::default());
     large.propose_one(put_large_value());
     let export = |replica: FuzzReplica| replica.export().expect("an export");
-    vec![("full", export(sample_shard())), ("empty", export(empty)), ("large", export(large))]
+    let mut shared = sample_shard();
+    shared.propose_one(Command::RaiseFormat(RaiseFormat { to: FORMAT_NEWEST }));
+    vec![
+        ("full", export(sample_shard())),
+        ("empty", export(empty)),
+        ("large", export(large)),
+        ("shared", export(shared)),
+    ]
 }
 
 /// Imports `data` into a shard that has a message already.
@@ -54,6 +61,8 @@ pub fn run(data: &[u8]) {
     let other = FuzzReplica::new_initialized(Rules::default());
     other.import(&again).expect("and imported again");
     assert_eq!(other.shard.state_hash(), imported, "the second import has the same state");
+    assert_eq!(other.shard.body_bytes(), replica.shard.body_bytes());
+    assert_eq!(other.export().map(|it| it.len()), Some(again.len()), "and the same bodies");
     let values = replica.read_sample_values().expect("imported values can be read");
     assert_eq!(other.read_sample_values(), Some(values));
 

@@ -26,7 +26,7 @@ impl Shard {
         let _job = self.begin_job(Urgency::Normal);
         let mut first_new_file = None;
         for pass in 0..COMPACTION_PASSES_MAX {
-            let _guard = self.lock_checkpoints();
+            let Some(_guard) = self.lock_checkpoints_unless_empty() else { return Ok(true) };
             self.check_not_being_removed()?;
             let Some(applied) = self.applied() else { return Ok(true) };
             let first_new_file = *first_new_file.get_or_insert(self.body_files.next_number());
@@ -85,7 +85,14 @@ impl Shard {
         self.checkpoint_file_bytes() + self.log.retained_bytes(self.group).min(self.live_bytes())
     }
 
-    /// An estimate of the disk space that the shard's data needs.
+    /// The bytes of message bodies and published keys. A body counts once, however many devices wait
+    /// for it.
+    #[must_use]
+    pub fn body_bytes(&self) -> u64 {
+        self.state.load().body_bytes()
+    }
+
+    /// An estimate of the disk space that the shard's data needs. It includes [`Self::body_bytes`].
     #[must_use]
     pub fn live_bytes(&self) -> u64 {
         self.state.load().stored_bytes()

@@ -13,6 +13,8 @@
 //!   kind 9   access table                                           any number
 //!   kind 4   meta state                                             at most once
 //! ```
+//! The copies of a message for several devices have the same seq. From format 11 on, only the first
+//! copy that has not expired has a record.
 
 use std::{collections::BTreeMap, io::Write};
 
@@ -27,7 +29,8 @@ use crate::{
     storage::{
         sections::{FileKind, SectionWriter},
         state_sections::{
-            ACCESS, MARKS, REVOCATIONS, USERS, write_dedup, write_header, write_meta,
+            ACCESS, MARKS, PRIMARY_LOGINS, REVOCATIONS, USERS, write_dedup, write_header,
+            write_meta,
         },
         value_sections::write_values,
     },
@@ -44,6 +47,12 @@ pub(super) const FILE_KIND: FileKind =
 impl Shard {
     /// The first bytes of an export, and so of the backup of an embedded store.
     pub const EXPORT_MAGIC: [u8; 8] = *b"SBEXPT01";
+
+    /// An estimate of the length of an export. It visits no user and reads no file.
+    #[must_use]
+    pub fn snapshot_bytes(&self) -> u64 {
+        self.state.load().export_bytes()
+    }
 
     /// Writes the state as of the last applied entry, with every message body. Other threads can
     /// apply entries meanwhile.
@@ -142,6 +151,7 @@ impl Shard {
         snapshot.revocations.encode(|part| sections.write(REVOCATIONS, part))?;
         snapshot.access.encode(|part| sections.write(ACCESS, part))?;
         snapshot.marks.encode(|part| sections.write(MARKS, part))?;
+        snapshot.primary_logins.encode(|part| sections.write(PRIMARY_LOGINS, part))?;
         write_meta(&mut sections, &snapshot.meta)?;
         Ok(sections.finish()?)
     }
@@ -212,7 +222,7 @@ impl PinnedBodies {
     }
 }
 
-/// The encoded users of one section, and their messages that have not expired.
+/// The encoded users of one section, and the messages whose records follow it.
 #[derive(Default)]
 struct UserSection {
     users: BytesMut,
@@ -221,12 +231,13 @@ struct UserSection {
 
 fn encode_bucket(snapshot: &StateSnapshot, bucket: usize) -> Vec<UserSection> {
     let now_ms = snapshot.header.log_time_ms;
+    let format = snapshot.header.format;
     let mut sections = Vec::new();
     let mut section = UserSection::default();
     snapshot.visit(bucket, |name, user| {
         encode_user(&mut section.users, name, user, None);
-        let messages = user.devices.iter().flat_map(|device| device.stored_records());
-        section.messages.extend(messages.filter(|m| !m.is_expired(now_ms)).copied());
+        let records = user.live_records(now_ms).filter(|it| it.is_exported_in(format));
+        section.messages.extend(records.map(|record| record.message));
         if section.users.len() >= USERS_SECTION_BYTES {
             sections.push(std::mem::take(&mut section));
         }

@@ -7,7 +7,7 @@
 //! ```
 //! The writer needs memory for the encoded users of one bucket, and 16 bytes for each copied body.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, hash_map::Entry};
 
 use bytes::BytesMut;
 use foldhash::fast::FixedState;
@@ -70,9 +70,9 @@ struct EncodedMessage {
     /// Offset of the message's location field in that buffer.
     location_offset: usize,
     message: QueuedMessage,
-    /// Whether the user has several devices, whose mailboxes may each hold a copy of the message.
-    /// All copies have the same seq, because one command created them.
-    may_have_copies: bool,
+    /// The offset of the user in that buffer, if the user has several devices. Their mailboxes may each
+    /// hold a copy of the message. All copies have the same seq, because one command created them.
+    user_with_copies: Option<usize>,
 }
 
 pub(super) struct SnapshotWriter<'a> {
@@ -145,25 +145,24 @@ impl<'a> SnapshotWriter<'a> {
         messages: &[EncodedMessage],
         users: &mut BytesMut,
     ) -> Result<(), CheckpointError> {
-        let mut locations_by_seq = HashMap::<u64, MessageLocation, FixedState>::default();
+        let mut first_locations = HashMap::<(usize, u64), MessageLocation, FixedState>::default();
         let mut relocated = Vec::new();
-        for EncodedMessage { location_offset, message, may_have_copies } in messages {
+        for EncodedMessage { location_offset, message, user_with_copies } in messages {
             count_record();
-            let location_of_copy = locations_by_seq.get(&message.seq()).copied();
-            let location = match location_of_copy {
-                // Several devices may have a copy of this message. If the record has to move, it
-                // moves once, and all copies use the new location. If it stays, each copy keeps its
-                // own location. These locations can differ, because an import writes a record for
-                // each copy.
-                Some(location) if self.must_relocate(message) => location,
-                _ => self.locate_or_copy(message)?,
-            };
-            if location_of_copy != Some(location) {
-                self.written.body_file_usage.add_message(location, message);
-                if *may_have_copies {
-                    locations_by_seq.insert(message.seq(), location);
-                }
+            // Copies may expire 1 ms apart, so an expired one says nothing about the others.
+            if message.is_expired(self.snapshot.header.log_time_ms) {
+                put_location(users, *location_offset, MessageLocation::Expired);
+                continue;
             }
+            // All copies get the location of the first. An import of release 0.8.0 wrote a record for
+            // each copy, and the other records now become dead.
+            let location = match user_with_copies {
+                None => self.keep_body(message)?,
+                Some(user) => match first_locations.entry((*user, message.seq())) {
+                    Entry::Occupied(first) => *first.get(),
+                    Entry::Vacant(first) => *first.insert(self.keep_body(message)?),
+                },
+            };
             if let MessageLocation::InBodyFile { file, offset } = location
                 && location != message.location()
             {
@@ -181,34 +180,25 @@ impl<'a> SnapshotWriter<'a> {
         Ok(())
     }
 
-    fn is_expired(&self, message: &QueuedMessage) -> bool {
-        message.is_expired(self.snapshot.header.log_time_ms)
-    }
-
     fn must_relocate(&self, message: &QueuedMessage) -> bool {
         match message.location() {
-            _ if self.is_expired(message) => false,
             MessageLocation::InLog { .. } => true,
             MessageLocation::InBodyFile { file, .. } => self.files_to_rewrite.contains(&file),
             MessageLocation::Expired => false,
         }
     }
 
-    /// Copies the message's body to a new body file if necessary, and returns the location to store
-    /// in the checkpoint.
-    fn locate_or_copy(
-        &mut self,
-        message: &QueuedMessage,
-    ) -> Result<MessageLocation, CheckpointError> {
-        if self.is_expired(message) {
-            return Ok(MessageLocation::Expired);
+    /// Copies the message's body to a new body file if necessary, and counts it as in use. Returns the
+    /// location to store in the checkpoint.
+    fn keep_body(&mut self, message: &QueuedMessage) -> Result<MessageLocation, CheckpointError> {
+        let mut location = message.location();
+        if self.must_relocate(message) {
+            let pinned = self.shard.pin_body(message)?;
+            let record = self.shard.read_record(message, &pinned)?;
+            location = self.body_writer.append(message.expires_at_ms(), &record, message.crc)?;
         }
-        if !self.must_relocate(message) {
-            return Ok(message.location());
-        }
-        let pinned = self.shard.pin_body(message)?;
-        let record = self.shard.read_record(message, &pinned)?;
-        Ok(self.body_writer.append(message.expires_at_ms(), &record, message.crc)?)
+        self.written.body_file_usage.add_message(location, message);
+        Ok(location)
     }
 }
 
@@ -222,9 +212,9 @@ fn encode_bucket(
     let mut section_ends = Vec::new();
     let mut messages = Vec::new();
     snapshot.visit(bucket, |name, user| {
-        let may_have_copies = user.devices.len() > 1;
+        let user_with_copies = (user.devices.len() > 1).then_some(users.len());
         let mut on_location = |message: &QueuedMessage, location_offset: usize| {
-            messages.push(EncodedMessage { location_offset, message: *message, may_have_copies });
+            messages.push(EncodedMessage { location_offset, message: *message, user_with_copies });
         };
         encode_user(users, name, user, Some(&mut on_location));
         // A section contains whole users, so it can end only after a user.

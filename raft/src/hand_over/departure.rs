@@ -99,12 +99,7 @@ impl CopySource {
             None => {
                 let shard = group.shard().clone();
                 let dir = self.snapshots.clone();
-                if !self
-                    .local
-                    .log()
-                    .space()
-                    .has_room_for(shard.stats().message_bytes + shard.checkpoint_file_bytes())
-                {
+                if !self.local.log().space().has_room_for(shard.snapshot_bytes()) {
                     return Err(io::ErrorKind::StorageFull.into());
                 }
                 SnapshotData::Live { shard, dir }.into_file().await?

@@ -136,8 +136,7 @@ impl ShardCopier {
     ) -> Result<Option<Arc<Shard>>, ShardCopyError> {
         let source = predecessor.shard();
         let hand_over = predecessor.shard().hand_over();
-        self.installer
-            .check_room(2 * (source.stats().message_bytes + source.checkpoint_file_bytes()))?;
+        self.installer.check_room(source.snapshot_bytes() + source.live_bytes())?;
         let snapshots = self.installer.snapshots();
         let file = if tasks::has_threads() {
             snapshots.stream(source.clone(), Urgency::Normal).await?

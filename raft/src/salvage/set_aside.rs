@@ -105,7 +105,7 @@ impl SetAsideCopies {
             Shard::open_with_whole_log(log.clone(), files.clone(), &options.data_dir, group);
         let shard = shard.map_err(io::Error::other)?;
         let Some(last) = shard.applied() else { return Ok(()) };
-        if !log.space().has_room_for(shard.live_bytes()) {
+        if !log.space().has_room_for(shard.snapshot_bytes()) {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let folder = self.folder();

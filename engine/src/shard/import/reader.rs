@@ -1,8 +1,14 @@
 //! Reads the state in an export and assigns a location to every message.
+//!
+//! All copies of a message get the same location, also if an older export has a record for each.
 
-use std::{collections::VecDeque, io::Read};
+use std::{
+    collections::{HashMap, VecDeque},
+    io::Read,
+};
 
 use bytes::Bytes;
+use foldhash::fast::FixedState;
 
 use super::super::{CheckpointError, ImportError, export};
 use crate::{
@@ -11,8 +17,8 @@ use crate::{
     limits::USERS_SECTION_BYTES,
     log::GroupId,
     state::{
-        GroupHeader, MessageLocation, QueuedMessage, ReplicatedState, UserDecodeContext,
-        UserRecord, decode_users,
+        GroupHeader, LiveRecord, MessageLocation, QueuedMessage, ReplicatedState,
+        UserDecodeContext, UserRecord, decode_users,
     },
     storage::{
         body_files::BodyError,
@@ -24,7 +30,7 @@ use crate::{
 };
 
 /// Reads a whole export. `check_header` may refuse the export before its users are read.
-/// `store_record` receives each verified record with its expiry and CRC, and returns its location.
+/// `store_record` receives each verified record once, with its expiry and CRC, and returns its location.
 pub(super) fn read_state(
     group: GroupId,
     input: &mut dyn Read,
@@ -49,13 +55,16 @@ pub(super) fn read_state(
                     count_record();
                     let record = read_message_record(&mut reader);
                     let record = record.map_err(|source| StateLoadError::Decode { at, source })?;
-                    let message = users.take_next_message(at)?;
+                    let LiveRecord { mut message, is_repeated } = users.take_awaited(at)?;
                     let is_intact = crc32fast::hash(&record) == message.crc;
                     if !is_intact || record.len() != message.record_len() {
                         return Err(ImportError::Record { seq: message.seq() });
                     }
-                    let location = store_record(message.expires_at_ms(), &record, message.crc);
-                    message.set_location(location.map_err(CheckpointError::from)?);
+                    if !is_repeated {
+                        let location = store_record(message.expires_at_ms(), &record, message.crc);
+                        message.set_location(location.map_err(CheckpointError::from)?);
+                        users.stored.push_back(message);
+                    }
                 }
             }
             VALUES => decode_values(
@@ -97,17 +106,11 @@ fn read_message_record(reader: &mut ByteReader) -> Result<Bytes, DecodeError> {
 struct PendingUsers {
     users: Vec<(Bytes, UserRecord<'static>)>,
     /// The messages whose record has not been read yet.
-    without_location: VecDeque<MessageIndex>,
+    awaited: VecDeque<LiveRecord>,
+    /// The first copy of each message whose record has been read, with its location.
+    stored: VecDeque<QueuedMessage>,
     /// The last section was full, so its bucket may continue in the next.
     may_continue: bool,
-}
-
-/// Identifies a message by the index of its pending user, the index of the device, and its seq.
-struct MessageIndex {
-    user: usize,
-    device: usize,
-    /// `None` for the record of the device's keys.
-    seq: Option<u64>,
 }
 
 impl PendingUsers {
@@ -117,7 +120,7 @@ impl PendingUsers {
         payload: &Bytes,
         state: &ReplicatedState,
     ) -> Result<(), StateLoadError> {
-        self.check_locations(at)?;
+        self.check_records_are_read(at)?;
         if !self.may_continue {
             self.add_to(state, at)?;
         }
@@ -131,46 +134,57 @@ impl PendingUsers {
             users.push((Bytes::copy_from_slice(name), user.into_record()));
         });
         decoded.map_err(|source| StateLoadError::Decode { at, source })?;
-        for (user, (_, record)) in users.iter().enumerate().skip(earlier) {
-            for (device, device_record) in record.devices.iter().enumerate() {
-                // An export has no records of expired messages.
-                let is_live = |it: &QueuedMessage| !it.is_expired(header.log_time_ms);
-                let messages = device_record.mailbox.iter().filter(|it| is_live(it));
-                let index = |seq| MessageIndex { user, device, seq };
-                self.without_location.extend(messages.map(|it| index(Some(it.seq()))));
-                if device_record.keys.as_ref().is_some_and(|keys| is_live(&keys.record)) {
-                    self.without_location.push_back(index(None));
-                }
-            }
+        for (_, user) in users.iter().skip(earlier) {
+            let records = user.live_records(header.log_time_ms);
+            self.awaited.extend(records.filter(|it| it.is_exported_in(header.format)));
         }
         Ok(())
     }
 
-    fn take_next_message(&mut self, at: u64) -> Result<&mut QueuedMessage, StateLoadError> {
+    fn take_awaited(&mut self, at: u64) -> Result<LiveRecord, StateLoadError> {
         let reason = "a message record without a message";
-        let surplus = StateLoadError::Inconsistent { at, reason };
-        let Some(index) = self.without_location.pop_front() else { return Err(surplus) };
-        let user = self.users.get_mut(index.user);
-        let device = user.and_then(|(_, user)| user.devices.get_mut(index.device));
-        let message = device.and_then(|device| match index.seq {
-            Some(seq) => device.mailbox.to_mut().get_mut(seq),
-            None => device.keys.as_mut().map(|keys| &mut keys.record),
-        });
-        message.ok_or(surplus)
+        self.awaited.pop_front().ok_or(StateLoadError::Inconsistent { at, reason })
     }
 
-    fn check_locations(&self, at: u64) -> Result<(), StateLoadError> {
+    fn check_records_are_read(&self, at: u64) -> Result<(), StateLoadError> {
         let missing = StateLoadError::Inconsistent { at, reason: "a message without its record" };
-        if self.without_location.is_empty() { Ok(()) } else { Err(missing) }
+        if self.awaited.is_empty() { Ok(()) } else { Err(missing) }
     }
 
     fn add_to(&mut self, state: &ReplicatedState, at: u64) -> Result<(), StateLoadError> {
-        self.check_locations(at)?;
+        self.check_records_are_read(at)?;
+        let now_ms = state.log_time_ms();
         let mut loader = state.bulk_load();
         for (name, mut user) in self.users.drain(..) {
+            let reason = "the copies of a message differ in length or CRC";
+            assign_locations(&mut user, now_ms, &mut self.stored)
+                .ok_or(StateLoadError::Inconsistent { at, reason })?;
             loader.add_user(&name, &mut user);
         }
         let duplicate = StateLoadError::Inconsistent { at, reason: "a user occurs twice" };
         if loader.finish() { Ok(()) } else { Err(duplicate) }
     }
+}
+
+/// Gives the user's messages their locations from the front of `stored`. Returns `None` if a copy does
+/// not match the record of the first.
+fn assign_locations(
+    user: &mut UserRecord<'_>,
+    now_ms: u64,
+    stored: &mut VecDeque<QueuedMessage>,
+) -> Option<()> {
+    let may_share = user.devices.len() > 1;
+    let mut first_by_seq = HashMap::<u64, QueuedMessage, FixedState>::default();
+    let messages = user.devices.iter_mut().flat_map(|device| device.stored_records_mut());
+    for message in messages.filter(|it| !it.is_expired(now_ms)) {
+        let first = first_by_seq.get(&message.seq()).copied().or_else(|| stored.pop_front())?;
+        if first.crc != message.crc || first.record_len() != message.record_len() {
+            return None;
+        }
+        if may_share {
+            first_by_seq.insert(message.seq(), first);
+        }
+        message.set_location(first.location());
+    }
+    Some(())
 }

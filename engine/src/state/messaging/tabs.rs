@@ -31,7 +31,7 @@ use bytes::Bytes;
 
 use super::{
     user_map::{DeviceView, DeviceWriter, UserView, UserWriter},
-    users::{Mailbox, QueuedMessage},
+    users::QueuedMessage,
 };
 use crate::{
     command::{
@@ -86,7 +86,7 @@ pub(super) fn add_tab(user: &mut UserWriter<'_>, context: &ApplyContext, number:
     let waiting = user.view().mailbox(PRIMARY_DEVICE).clone();
     let mut tab = user.device_or_insert(number);
     tab.mark_as_tab();
-    tab.change_mailbox(|mailbox| *mailbox = waiting);
+    tab.change_mailbox(|mailbox| mailbox.replace(waiting));
 }
 
 pub(super) fn for_each_tab(
@@ -110,7 +110,7 @@ pub(super) fn remove_tab(tab: &mut DeviceWriter<'_, '_>, context: &ApplyContext,
 /// The end of the command removes a tab that has no session, no expiry and no messages.
 fn discard(tab: &mut DeviceWriter<'_, '_>) {
     tab.set_offline(0);
-    tab.change_mailbox(Mailbox::clear);
+    tab.clear_mailbox();
 }
 
 /// Removes an ended tab at once, and any other tab when its session ends. Needs format 11.

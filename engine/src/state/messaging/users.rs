@@ -17,4 +17,4 @@ pub(crate) use mailbox::{Mailbox, MailboxUsage};
 pub(crate) use packing::{pack_buffer, put_bytes, put_field, put_number, take_bytes, take_number};
 pub(crate) use queued_message::{MessageLocation, QueuedMessage};
 pub use user_record::SessionRecord;
-pub(crate) use user_record::{DeviceRecord, StoredDeviceList, UserRecord, UserTotals};
+pub(crate) use user_record::{DeviceRecord, LiveRecord, StoredDeviceList, UserRecord, UserTotals};

@@ -20,7 +20,7 @@ fn options_with_purge() -> ShardOptions {
 }
 
 /// The total size of all files with an extension.
-fn total_file_bytes(replica: &TestReplica, extension: &str) -> usize {
+pub(super) fn total_file_bytes(replica: &TestReplica, extension: &str) -> usize {
     let paths = replica.files.paths();
     let files = paths.iter().filter(|path| path.extension().is_some_and(|e| e == extension));
     files.map(|path| replica.files.content(path).expect("an existing file").len()).sum()
@@ -269,7 +269,7 @@ fn an_import_from_before_the_last_entry_applied_is_refused() {
 }
 
 /// Recomputes the CRC of every section.
-fn with_correct_crcs(mut bytes: Vec<u8>) -> Vec<u8> {
+pub(super) fn with_correct_crcs(mut bytes: Vec<u8>) -> Vec<u8> {
     let mut at = 9;
     while at < bytes.len() {
         let len = u32::from_le_bytes(bytes[at + 1..at + 5].try_into().expect("four bytes"));
@@ -314,8 +314,7 @@ fn positions_from_after_the_last_entry_are_refused() {
     to.shard.import(&mut &with_correct_crcs(export)[..]).expect("the unchanged export");
 }
 
-/// Changes an export so that the `nth` copy of message `seq` expires a day later. Its body then
-/// belongs in another body file.
+/// Changes an export so that the `nth` copy of message `seq` expires a day later.
 fn expire_a_day_later(export: &mut [u8], seq: u64, nth: usize) {
     let is_copy = |at: &usize| export[*at..at + 8] == seq.to_le_bytes();
     let at = (0..export.len() - 8).filter(is_copy).nth(nth).expect("a copy");
@@ -324,9 +323,8 @@ fn expire_a_day_later(export: &mut [u8], seq: u64, nth: usize) {
     export[expires_at].copy_from_slice(&(before + DAY_MS).to_le_bytes());
 }
 
-/// An import writes a record for each copy of a message, so copies may be in different body files.
 #[test]
-fn copies_of_a_message_in_different_body_files_are_kept() {
+fn copies_of_a_message_that_expire_on_different_days_keep_their_body() {
     let from = TestReplica::new(44, options_with_purge());
     let mut driver = LogDriver::initialize(&[&from], Rules::default());
     driver.propose_one(&[&from], claim(&device("bob", 2), 1));
@@ -347,8 +345,7 @@ fn copies_of_a_message_in_different_body_files_are_kept() {
             assert_eq!(to.fetch(&device("bob", number)).messages.len(), 1, "device {number}");
         }
         if round == 1 {
-            // After this ack, most of the body file with the second copy is unused, so the file is
-            // rewritten.
+            // After this ack, the body file of the second copy's day is unused.
             driver.propose_one(&[&to], ack(&device("carol", 1), 0, neighbour));
         }
         driver.propose_one(&[&to], Command::Tick);

@@ -95,6 +95,9 @@ fn run_with_seed(seed: u64, pair: (TestReplica, TestReplica), command: fn(&mut R
         }
         let hashes = (often.shard.state_hash(), seldom.shard.state_hash());
         assert_eq!(hashes.0, hashes.1, "seed {seed}, step {step}, after {commands:?}");
+        let lists = [&often, &seldom].map(|replica| replica.shard.memory().lists);
+        assert_eq!(lists[0], lists[1], "seed {seed}, step {step}, after {commands:?}");
+        assert_eq!(often.shard.body_bytes(), seldom.shard.body_bytes(), "seed {seed}, step {step}");
     }
 }
 

@@ -64,6 +64,7 @@ fn run_with_seed(seed: u64) {
             _ => {}
         }
         assert_eq!(one.shard.state_hash(), two.shard.state_hash());
+        assert_eq!(one.shard.body_bytes(), two.shard.body_bytes());
         check_users(&one.shard, &model, &USERS);
         check_totals(&one.shard, &model);
     }

@@ -57,7 +57,7 @@ pub(super) fn start_export(
     urgency: Urgency,
 ) -> io::Result<PipeOwner> {
     let watched = Arc::downgrade(&shard);
-    let progress = FileProgress::expecting(shard.live_bytes());
+    let progress = FileProgress::expecting(shard.snapshot_bytes());
     let pipe = SnapshotPipe::new(SNAPSHOT_KEPT_BYTES, progress, move |_| is_closing(&watched));
     spawn(threads, pipe, move |pipe| {
         let _job = shard.begin_job(urgency);

@@ -185,7 +185,7 @@ impl ShardView {
             reporting_node: source.map(|(id, _)| *id),
             term: report.term,
             keys: report.values,
-            data_bytes: report.data_bytes.max(report.message_bytes),
+            data_bytes: report.data_bytes,
             sessions: report.sessions,
             messages: report.messages,
             message_bytes: report.message_bytes,

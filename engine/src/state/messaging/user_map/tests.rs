@@ -4,6 +4,7 @@
 mod memory;
 mod seqlock;
 mod several_devices;
+mod shared_bodies;
 
 use std::{
     collections::BTreeMap,
@@ -182,8 +183,10 @@ fn write_step(user: &mut UserWriter<'_>, device_number: u16, step: &DeviceStep, 
     match step.clone() {
         DeviceStep::Claim(gateway) => device.set_online(&session(gateway, number), number),
         DeviceStep::EndSession => device.set_offline(number + 7),
-        DeviceStep::Push => device.change_mailbox(|mailbox| push_message(mailbox, number)),
-        DeviceStep::ClearMailbox => drop(device.change_mailbox(Mailbox::clear)),
+        DeviceStep::Push => device.change_mailbox(|mailbox| {
+            mailbox.push(QueuedMessage::for_test(number, mailbox.tail()))
+        }),
+        DeviceStep::ClearMailbox => drop(device.clear_mailbox()),
         DeviceStep::SetPushToken(length) => {
             device.set_push_token(length.map(|length| vec![number as u8; length]).as_deref());
         }

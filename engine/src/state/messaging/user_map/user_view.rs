@@ -273,6 +273,14 @@ impl<'a> DeviceView<'a> {
         Some(DeviceKeys::unpack(self.user.cold_field(keys_field(self.rank)), status))
     }
 
+    /// The length of the published keys on disk.
+    pub(super) fn key_bytes(self) -> u64 {
+        if !self.has_keys() {
+            return 0;
+        }
+        DeviceKeys::unpack_record(self.user.cold_field(keys_field(self.rank))).body_len() as u64
+    }
+
     /// True if the device need not be stored.
     #[inline]
     pub(super) fn is_redundant(self) -> bool {

@@ -20,6 +20,7 @@ use super::{
     gateway_table::SessionOrigin,
     hashed_name::HashedName,
     hot_record::{HotDevice, HotRecord, copy_words},
+    mailbox_writer::{CopyFinder, MailboxWriter},
     session_index::SessionIndex,
     user_view::{DeviceView, UserView},
 };
@@ -28,7 +29,8 @@ use crate::{
     state::{
         MailboxHistory, SessionRecord,
         messaging::users::{
-            DeviceKeys, Mailbox, StoredDeviceList, UserRecord, pack_buffer, put_bytes, put_field,
+            DeviceKeys, Mailbox, MailboxUsage, StoredDeviceList, UserRecord, pack_buffer,
+            put_bytes, put_field,
         },
         seqlock,
     },
@@ -266,14 +268,18 @@ impl<'a> UserWriter<'a> {
         self.replace_devices(0..0, user.devices.len());
         self.record.set(HotRecord::IS_PRIMARY_UNUSED, user.is_primary_unused);
         let mut has_cold_part = user.device_list.is_some();
+        // The change of a mailbox reads all devices.
+        for (words, device) in self.record.devices().zip(&user.devices) {
+            words.reset(device.number);
+        }
         for (rank, device) in user.devices.iter_mut().enumerate() {
             let words = self.record.device_at(rank);
-            words.reset(device.number);
             words.set(HotDevice::HAS_KEYS, device.keys.is_some());
             words.set(HotDevice::HAS_PUSH_TOKEN, device.push_token.is_some());
             words.set(HotDevice::IS_ERASED, device.is_erased);
             words.set(HotDevice::IS_TAB, device.is_tab);
             has_cold_part |= device.keys.is_some() || device.push_token.is_some();
+            self.contents.totals.key_bytes += measure_keys(device.keys.as_ref());
             if let Some(session) = &device.session {
                 words.set_online(session, acquire(SessionOrigin::of(session, device.last_seen_ms)));
                 self.contents.totals.sessions += 1;
@@ -288,7 +294,8 @@ impl<'a> UserWriter<'a> {
             }
             if !device.mailbox.is_empty() {
                 let messages = std::mem::take(device.mailbox.to_mut());
-                DeviceWriter { user: self, rank }.change_mailbox(|mailbox| *mailbox = messages);
+                DeviceWriter { user: self, rank }
+                    .change_mailbox(|mailbox| mailbox.replace(messages));
             }
         }
         if has_cold_part {
@@ -299,6 +306,10 @@ impl<'a> UserWriter<'a> {
         }
         true
     }
+}
+
+fn measure_keys(keys: Option<&DeviceKeys>) -> u64 {
+    keys.map_or(0, |keys| keys.record.body_len() as u64)
 }
 
 /// Write access to a stored device.
@@ -370,8 +381,9 @@ impl<'a> DeviceWriter<'_, 'a> {
     fn release(&mut self) {
         self.set_offline(0);
         if self.view().has_messages() {
-            self.change_mailbox(Mailbox::clear);
+            self.clear_mailbox();
         }
+        self.user.contents.totals.key_bytes -= self.view().key_bytes();
     }
 
     #[inline]
@@ -391,14 +403,23 @@ impl<'a> DeviceWriter<'_, 'a> {
     }
 
     #[inline]
-    pub(crate) fn change_mailbox<R>(&mut self, change: impl FnOnce(&mut Mailbox) -> R) -> R {
+    pub(crate) fn change_mailbox<R>(
+        &mut self,
+        change: impl FnOnce(&mut MailboxWriter<'_>) -> R,
+    ) -> R {
         let words = self.words();
         let number = words.get(HotDevice::MAILBOX);
-        let BucketContents { mailboxes, totals, next_expiry_ms, .. } = &mut *self.user.contents;
+        let BucketContents { mailboxes, mailbox_bytes, totals, next_expiry_ms, .. } =
+            &mut *self.user.contents;
         let mut new = Mailbox::Empty;
-        let mailbox = mailboxes.get_mut(number).unwrap_or(&mut new);
+        let (stored, table) = mailboxes.split_at(number);
+        let mailbox = stored.unwrap_or(&mut new);
+        let copies = CopyFinder { user: self.user.record, table };
         let usage_before = mailbox.usage();
-        let result = change(mailbox);
+        let bytes_before = mailbox.memory_bytes();
+        let repeated = &mut totals.repeated;
+        let result = change(&mut MailboxWriter { mailbox, copies, repeated });
+        *mailbox_bytes = *mailbox_bytes - bytes_before + mailbox.memory_bytes();
         totals.mailboxes = totals.mailboxes.minus(usage_before).plus(mailbox.usage());
         *next_expiry_ms = mailbox.next_expiry_ms().min(*next_expiry_ms);
         if number == 0 {
@@ -410,6 +431,11 @@ impl<'a> DeviceWriter<'_, 'a> {
         result
     }
 
+    /// Removes all messages, and returns their count and total body size.
+    pub(crate) fn clear_mailbox(&mut self) -> MailboxUsage {
+        self.change_mailbox(|mailbox| mailbox.clear())
+    }
+
     pub(crate) fn set_push_token(&mut self, token: Option<&[u8]>) {
         if self.view().push_token() != token {
             let bytes = token.unwrap_or_default();
@@ -419,6 +445,8 @@ impl<'a> DeviceWriter<'_, 'a> {
     }
 
     pub(crate) fn set_keys(&mut self, keys: Option<&DeviceKeys>) {
+        self.user.contents.totals.key_bytes -= self.view().key_bytes();
+        self.user.contents.totals.key_bytes += measure_keys(keys);
         let mut packed = pack_buffer();
         pack_device(&mut packed, self.view().push_token(), keys);
         self.user.replace_fields(status_field(self.rank)..status_field(self.rank + 1), &packed);

@@ -157,6 +157,11 @@ impl DeviceKeys {
         }
     }
 
+    /// Reads only the record from the output of [`Self::pack`].
+    pub(crate) fn unpack_record(mut packed: &[u8]) -> QueuedMessage {
+        QueuedMessage::unpack_varints(&mut packed)
+    }
+
     pub(crate) fn unpack(mut packed: &[u8], status: DeviceKeyStatus) -> Self {
         let record = QueuedMessage::unpack_varints(&mut packed);
         let unpack_claim = |mut bytes: &[u8]| KeyClaim {

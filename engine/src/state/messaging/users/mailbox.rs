@@ -54,15 +54,6 @@ impl Mailbox {
         }
     }
 
-    fn run_at_mut(&mut self, seq: u64) -> &mut [QueuedMessage] {
-        match self {
-            Self::Empty => &mut [],
-            Self::One(message) => std::slice::from_mut(message),
-            Self::Short(run) => run.as_mut_slice(),
-            Self::Deep(tree) => tree.run_at_mut(seq),
-        }
-    }
-
     /// The messages of the runs that follow [`Self::run_at`].
     #[inline]
     fn later_runs(&self, seq: u64) -> impl DoubleEndedIterator<Item = &QueuedMessage> {
@@ -117,6 +108,17 @@ impl Mailbox {
         self.usage_by_kind().total()
     }
 
+    /// The memory of the messages, with the mailbox's place in its table.
+    #[inline]
+    pub(crate) fn memory_bytes(&self) -> usize {
+        match self {
+            Self::Empty => 0,
+            Self::One(_) => size_of::<Self>(),
+            Self::Short(run) => size_of::<Self>() + run.capacity() * size_of::<QueuedMessage>(),
+            Self::Deep(tree) => size_of::<Self>() + tree.memory_bytes(),
+        }
+    }
+
     pub(crate) fn usage_of(&self, kind: MessageKind) -> MailboxUsage {
         self.usage_by_kind().of_kind(kind)
     }
@@ -154,8 +156,10 @@ impl Mailbox {
     /// The caller may change only the locations of the messages.
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut QueuedMessage> {
         let (only_run, runs) = match self {
+            Self::Empty => (&mut [][..], btree_map::ValuesMut::default()),
+            Self::One(message) => (std::slice::from_mut(message), btree_map::ValuesMut::default()),
+            Self::Short(run) => (run.as_mut_slice(), btree_map::ValuesMut::default()),
             Self::Deep(tree) => (&mut [][..], tree.runs_mut()),
-            other => (other.run_at_mut(0), btree_map::ValuesMut::default()),
         };
         only_run.iter_mut().chain(runs.flat_map(MessageRun::as_mut_slice))
     }
@@ -178,14 +182,13 @@ impl Mailbox {
     }
 
     pub(crate) fn get(&self, seq: u64) -> Option<&QueuedMessage> {
-        let run = self.run_at(seq);
-        run.get(run.binary_search_by_key(&seq, QueuedMessage::seq).ok()?)
+        self.run_from(seq)?.first()
     }
 
-    /// The caller may change only the location of the message.
-    pub(crate) fn get_mut(&mut self, seq: u64) -> Option<&mut QueuedMessage> {
-        let run = self.run_at_mut(seq);
-        run.get_mut(run.binary_search_by_key(&seq, QueuedMessage::seq).ok()?)
+    /// The message with this seq, and those that follow it in memory.
+    pub(crate) fn run_from(&self, seq: u64) -> Option<&[QueuedMessage]> {
+        let run = self.run_at(seq);
+        run.get(run.binary_search_by_key(&seq, QueuedMessage::seq).ok()?..)
     }
 
     /// The seq of the first message, minus 1; 0 if the mailbox is empty.
@@ -226,27 +229,33 @@ impl Mailbox {
     /// mailbox.
     ///
     /// Receipts have limits of their own, so dropping them would make no room.
-    pub(crate) fn drop_oldest(&mut self, body_len: usize, rules: &Rules) -> u32 {
+    pub(crate) fn drop_oldest(
+        &mut self,
+        body_len: usize,
+        rules: &Rules,
+        mut on_drop: impl FnMut(&QueuedMessage),
+    ) -> u32 {
         if body_len as u64 > rules.mailbox_bytes_max {
             return 0;
         }
         let mut dropped = 0;
         while !self.has_room_for(MessageKind::Content, body_len, rules, 1) {
             let Some(oldest) = self.find_oldest_content() else { break };
-            self.remove(oldest..=oldest);
+            on_drop(&oldest);
+            self.remove(oldest.seq()..=oldest.seq());
             dropped += 1;
         }
         dropped
     }
 
-    fn find_oldest_content(&mut self) -> Option<u64> {
+    fn find_oldest_content(&mut self) -> Option<QueuedMessage> {
         let after_seq = if let Self::Deep(tree) = self { tree.content_after_seq } else { 0 };
-        let seq =
-            self.messages_after(after_seq).find(|it| it.kind() == MessageKind::Content)?.seq();
+        let oldest =
+            *self.messages_after(after_seq).find(|it| it.kind() == MessageKind::Content)?;
         if let Self::Deep(tree) = self {
-            tree.content_after_seq = seq - 1;
+            tree.content_after_seq = oldest.seq() - 1;
         }
-        Some(seq)
+        Some(oldest)
     }
 
     /// Appends a message. Its seq must be above that of every earlier message.
@@ -354,6 +363,10 @@ pub(crate) struct MailboxUsage {
 }
 
 impl MailboxUsage {
+    pub(crate) fn of_message(message: &QueuedMessage) -> Self {
+        Self { messages: 1, bytes: message.body_len() as u64 }
+    }
+
     pub(crate) fn plus(self, other: Self) -> Self {
         Self { messages: self.messages + other.messages, bytes: self.bytes + other.bytes }
     }

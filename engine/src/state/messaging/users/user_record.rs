@@ -1,13 +1,17 @@
 //! A whole user as plain data, for checkpoints, exports and snapshots. Commands do not use this form:
 //! they change the map's records in place.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, collections::HashSet};
 
 use bytes::Bytes;
+use foldhash::fast::FixedState;
 use smallvec::SmallVec;
 
 use super::{DeviceKeys, Mailbox, MailboxUsage, QueuedMessage};
-use crate::command::{DeviceId, Session};
+use crate::{
+    command::{DeviceId, Session},
+    format::FORMAT_SHARED_BODIES,
+};
 
 /// A device's live connection, without the id of the device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,6 +88,11 @@ impl DeviceRecord<'_> {
         self.mailbox.iter().chain(self.keys.iter().map(|keys| &keys.record))
     }
 
+    /// Like [`Self::stored_records`]. The caller may change only the locations.
+    pub(crate) fn stored_records_mut(&mut self) -> impl Iterator<Item = &mut QueuedMessage> {
+        self.mailbox.to_mut().iter_mut().chain(self.keys.iter_mut().map(|keys| &mut keys.record))
+    }
+
     fn into_owned(self) -> DeviceRecord<'static> {
         DeviceRecord {
             number: self.number,
@@ -142,6 +151,17 @@ impl UserRecord<'_> {
             && self.device_list.as_ref().is_none_or(|list| list.version > 0)
     }
 
+    /// The stored records of all devices that have not expired, in the order of an export.
+    pub(crate) fn live_records(&self, now_ms: u64) -> impl Iterator<Item = LiveRecord> {
+        let may_share = self.devices.len() > 1;
+        let mut seqs = HashSet::<u64, FixedState>::default();
+        let stored = self.devices.iter().flat_map(DeviceRecord::stored_records);
+        stored.filter(move |message| !message.is_expired(now_ms)).map(move |message| {
+            let is_repeated = may_share && !seqs.insert(message.seq());
+            LiveRecord { message: *message, is_repeated }
+        })
+    }
+
     pub(crate) fn into_owned(self) -> UserRecord<'static> {
         UserRecord {
             devices: self.devices.into_iter().map(DeviceRecord::into_owned).collect(),
@@ -151,10 +171,36 @@ impl UserRecord<'_> {
     }
 }
 
+/// A message or the keys of a device, from [`UserRecord::live_records`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LiveRecord {
+    pub(crate) message: QueuedMessage,
+    /// True if an earlier device has a copy that has not expired. Copies may expire 1 ms apart.
+    pub(crate) is_repeated: bool,
+}
+
+impl LiveRecord {
+    /// Whether the export of a shard in this format has the record's bytes at this place.
+    pub(crate) fn is_exported_in(&self, format: u8) -> bool {
+        !self.is_repeated || u32::from(format) < FORMAT_SHARED_BODIES
+    }
+}
+
 /// Totals of a bucket or of a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct UserTotals {
     pub(crate) users: u64,
     pub(crate) sessions: u64,
     pub(crate) mailboxes: MailboxUsage,
+    /// The part of `mailboxes` that shares the record of another copy.
+    pub(crate) repeated: MailboxUsage,
+    /// The length of the published keys on disk.
+    pub(crate) key_bytes: u64,
+}
+
+impl UserTotals {
+    /// The bytes of message bodies and published keys, each counted once.
+    pub(crate) fn body_bytes(&self) -> u64 {
+        self.mailboxes.minus(self.repeated).bytes + self.key_bytes
+    }
 }

@@ -124,7 +124,6 @@ impl MessageRun {
         }
     }
 
-    #[cfg(test)]
     pub(super) fn capacity(&self) -> usize {
         self.messages.capacity()
     }

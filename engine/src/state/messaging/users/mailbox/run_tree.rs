@@ -9,6 +9,11 @@ use std::{
 use super::{UsageByKind, message_run::MessageRun};
 use crate::{command::MessageKind, state::messaging::users::QueuedMessage};
 
+/// What a run takes in both trees, with its share of spare capacity.
+const RUN_BYTES: usize = 256;
+/// The first nodes of both trees.
+const ROOT_BYTES: usize = 832;
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RunTree {
     /// No run is empty. Its key is above all seqs of earlier runs, and not above its own.
@@ -62,6 +67,11 @@ impl RunTree {
         self.usage
     }
 
+    pub(super) fn memory_bytes(&self) -> usize {
+        let message_bytes = self.usage.total().messages as usize * size_of::<QueuedMessage>();
+        size_of::<Self>() + ROOT_BYTES + self.runs.len() * RUN_BYTES + message_bytes
+    }
+
     pub(super) fn next_expiry_ms(&self) -> u64 {
         self.expiries.first().map_or(u64::MAX, |(at_ms, _)| *at_ms)
     }
@@ -73,10 +83,6 @@ impl RunTree {
     /// The only run that can hold `seq`.
     pub(super) fn run_at(&self, seq: u64) -> &[QueuedMessage] {
         self.runs.range(..=seq).next_back().map_or(&[], |(_, run)| run.as_slice())
-    }
-
-    pub(super) fn run_at_mut(&mut self, seq: u64) -> &mut [QueuedMessage] {
-        self.runs.range_mut(..=seq).next_back().map_or(&mut [], |(_, run)| run.as_mut_slice())
     }
 
     /// The runs that follow [`Self::run_at`], with their keys.

@@ -115,18 +115,22 @@ fn drop_oldest_drops_content_and_keeps_receipts() {
         content.map(|m| m.seq()).collect::<Vec<_>>()
     };
     assert_eq!(content(&mailbox), (2..=18).step_by(2).collect::<Vec<_>>());
-    assert_eq!(mailbox.drop_oldest(5, &rules), 0, "nine of ten messages leave room for one");
+    assert_eq!(
+        mailbox.drop_oldest(5, &rules, |_| ()),
+        0,
+        "nine of ten messages leave room for one"
+    );
     mailbox.push(message(20, 5, 9));
-    assert_eq!(mailbox.drop_oldest(5, &rules), 1);
+    assert_eq!(mailbox.drop_oldest(5, &rules, |_| ()), 1);
     assert_eq!(content(&mailbox), (4..=20).step_by(2).collect::<Vec<_>>());
     // The limit for bytes applies too: 45 bytes are queued, and a body of 80 bytes needs room.
-    assert_eq!(mailbox.drop_oldest(80, &rules), 5);
+    assert_eq!(mailbox.drop_oldest(80, &rules, |_| ()), 5);
     assert_eq!(content(&mailbox), [14, 16, 18, 20]);
-    assert_eq!(mailbox.drop_oldest(101, &rules), 0, "too large for any mailbox");
+    assert_eq!(mailbox.drop_oldest(101, &rules, |_| ()), 0, "too large for any mailbox");
     assert_eq!(mailbox.len(), 14);
     assert!(mailbox.iter().zip(mailbox.iter().skip(1)).all(|(a, b)| a.seq() < b.seq()));
     assert_eq!(mailbox.usage().bytes, 14 * 5);
-    assert_eq!(mailbox.drop_oldest(100, &rules), 4);
+    assert_eq!(mailbox.drop_oldest(100, &rules, |_| ()), 4);
     assert_eq!(mailbox.len(), 10);
 }
 
