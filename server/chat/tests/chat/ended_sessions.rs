@@ -17,7 +17,7 @@ use switchboard_api::{
         release_request,
     },
 };
-use switchboard_chat::{ChatConfig, ChatServer, EventsConfig, PushConfig};
+use switchboard_chat::{ChatConfig, ChatServer, PushConfig};
 use switchboard_harness::with_timeout;
 use switchboard_sdk::{Error, Lease, directory::Connection};
 use switchboard_store::{StoreConfig, StoreServer};
@@ -293,19 +293,15 @@ async fn an_ended_gateway_wakes_more_devices_than_the_chat_process_has_room_for(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failing_webhook_for_events_delays_no_wake_up_and_loses_no_event() {
+async fn a_failing_webhook_for_events_loses_no_event_and_neither_holds_nor_doubles_a_wake_up() {
     /// The events of this many claims hold a sweep.
     const CLAIMS: usize = 5_000;
     let cluster = EventCluster::start(1).await;
     let mut webhook = WebhookReceiver::start().await;
     let mut back_end = WebhookReceiver::start().await;
     back_end.add_answers([WebhookAnswer::Status(503); 10_000]);
-    let events = EventsConfig {
-        webhook: Some(back_end.url()),
-        webhook_secret_file: Some(cluster.data.path().join("secret")),
-    };
-    let config = ChatConfig { events, ..cluster.configure_waking_chat(&webhook) };
-    let chat = start_known_chat(config, &cluster.stores).await;
+    let chat = cluster.start_waking_chat(&webhook).await;
+    let failing_chat = cluster.start_chat_at("chat-2", &back_end).await;
     while back_end.is_quiet() {
         cluster.claim(vec![phone("probe")]).await;
         sleep(CHECK_INTERVAL).await;
@@ -322,9 +318,9 @@ async fn a_failing_webhook_for_events_delays_no_wake_up_and_loses_no_event() {
     assert!(shard.shard().stats().sessions > CLAIMS as u64, "the sessions wait for their events");
     drop(shard);
 
-    chat.shutdown().await;
+    failing_chat.shutdown().await;
     let mut back_end = WebhookReceiver::start().await;
-    let chat = cluster.start_chat_at("chat-2", &back_end).await;
+    let working_chat = cluster.start_chat_at("chat-3", &back_end).await;
     let mut connected = BTreeSet::from_iter(users);
     while !connected.is_empty() {
         let body = back_end.next().await.json();
@@ -334,7 +330,14 @@ async fn a_failing_webhook_for_events_delays_no_wake_up_and_loses_no_event() {
             }
         }
     }
-    chat.shutdown().await;
+
+    // A second wake-up for a released session would come before this one.
+    let gateway = cluster.client.directory().gateway("edge").await.unwrap();
+    let last = gateway.connect_with_push_token(("last", 2), SystemTime::now(), "token").await;
+    cluster.enqueue(vec![text_to("last")]).await;
+    last.unwrap().close().await.unwrap();
+    assert_woken(&mut webhook, chat, list_phones(["last"])).await;
+    working_chat.shutdown().await;
     shut_down(cluster.stores).await;
 }
 

@@ -143,6 +143,10 @@ impl<K: ReportKind> ReportFeed<K> {
         this
     }
 
+    pub(crate) fn kind(&self) -> &K {
+        &self.kind
+    }
+
     /// False once every live chat process has said that it does not take these reports.
     pub(crate) fn may_be_wanted(&self) -> bool {
         self.receivers.may_exist()

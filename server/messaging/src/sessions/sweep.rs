@@ -6,8 +6,7 @@
 //! so the others cost nothing.
 //!
 //! While the webhook for events fails, a sweep releases nothing, so that no `disconnected` is dropped.
-//! The wake-ups do not wait for that: the leader then derives them from the hidden sessions. A device
-//! that is still offline at its release is woken again.
+//! The wake-ups do not wait for that: the leader then derives them from the hidden sessions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -63,8 +62,8 @@ impl SessionSweep {
         // A new leader finishes the sweeps of the old one, and a claim may be applied after a sweep.
         let mut checks = interval(SWEEP_CHECK_INTERVAL);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // For each shard, the incarnations whose devices were woken before their release.
-        let mut woken = BTreeMap::<GroupId, Incarnations>::new();
+        // Where the wake-ups of hidden sessions go on after a failure.
+        let mut unfinished = BTreeMap::<GroupId, SessionSearch>::new();
         loop {
             tokio::select! {
                 changed = meta_entries.changed() => if changed.is_err() { return },
@@ -72,7 +71,7 @@ impl SessionSweep {
             }
             let shards = self.find_shards_to_sweep();
             if shards.is_empty() || NO_SWEEP.is_planted() {
-                woken.clear();
+                unfinished.clear();
                 continue;
             }
             // If the whole system is stopping, its sessions stay on disk until the next start. Their
@@ -85,9 +84,10 @@ impl SessionSweep {
                 if self.sweep_shard(&group, &ended, &mut wait_left).await == SweepEnd::Stopped {
                     continue;
                 }
-                let woken = woken.entry(group.id()).or_default();
-                if self.wake_without_release(&group, &ended - &*woken).await {
-                    *woken = ended;
+                let search = unfinished.remove(&group.id());
+                let mut search = search.unwrap_or_else(|| self.search_unwoken(&group, ended));
+                if !self.wake_without_release(&group, &mut search).await {
+                    unfinished.insert(group.id(), search);
                 }
             }
         }
@@ -116,8 +116,8 @@ impl SessionSweep {
         ended: &Incarnations,
         wait_left: &mut Duration,
     ) -> SweepEnd {
-        let mut search = SessionSearch::new(group, ended.clone());
-        while let Some(sessions) = search.find_next().await {
+        let mut search = SessionSearch::new(ended.clone());
+        while let Some(sessions) = search.find_next(group).await {
             for sessions in sessions.chunks(SWEEP_SESSIONS_MAX) {
                 while group.is_leader() {
                     if self.has_backlog_of_events(group) {
@@ -144,36 +144,49 @@ impl SessionSweep {
         self.connection_events.is_wanted() && self.connection_events.is_backlogged(group.id())
     }
 
-    /// Returns false unless chat processes have confirmed the wake-ups of all sessions of `ended`.
-    async fn wake_without_release(&self, group: &Group, ended: Incarnations) -> bool {
-        if !self.wake_ups.is_wanted() {
-            return false;
-        }
-        let mut search = SessionSearch::new(group, ended);
+    fn search_unwoken(&self, group: &Group, mut ended: Incarnations) -> SessionSearch {
+        ended.retain(|gateway| !self.wake_ups.kind().early.has_woken(group.id(), *gateway));
+        SessionSearch::new(ended)
+    }
+
+    /// Moves `confirmed` past the sessions whose wake-ups a chat process has confirmed. Returns true if
+    /// none is left.
+    async fn wake_without_release(&self, group: &Group, confirmed: &mut SessionSearch) -> bool {
+        let mut search = confirmed.clone();
         let mut unread = Vec::new();
-        while let Some(sessions) = search.find_next().await {
+        while self.wake_ups.is_wanted()
+            && let Some(sessions) = search.find_next(group).await
+        {
             unread.extend(sessions.iter().filter_map(|it| EndedSession::find_hidden(group, it)));
-            let is_full = unread.len() >= WakeUpReports::BATCH_MAX;
-            if is_full && !self.wake_ups.send_unqueued(&std::mem::take(&mut unread)).await {
-                return false;
+            if unread.len() >= WakeUpReports::BATCH_MAX || search.is_complete() {
+                if !self.wake_ups.send_unqueued(&std::mem::take(&mut unread)).await {
+                    return false;
+                }
+                confirmed.cursor = search.cursor;
             }
         }
-        search.is_complete() && self.wake_ups.send_unqueued(&unread).await
+        if confirmed.is_complete() {
+            let position = group.shard().last_position();
+            for gateway in confirmed.incarnations.iter() {
+                self.wake_ups.kind().early.add(group.id(), *gateway, position);
+            }
+        }
+        confirmed.is_complete()
     }
 }
 
 /// Finds a shard's sessions of some incarnations, a few at a time.
-struct SessionSearch<'a> {
-    group: &'a Group,
+#[derive(Clone)]
+struct SessionSearch {
     incarnations: Arc<Incarnations>,
     /// `None` when all users have been visited.
     cursor: Option<usize>,
 }
 
-impl<'a> SessionSearch<'a> {
-    fn new(group: &'a Group, incarnations: Incarnations) -> Self {
+impl SessionSearch {
+    fn new(incarnations: Incarnations) -> Self {
         let cursor = if incarnations.is_empty() { None } else { Some(0) };
-        Self { group, incarnations: Arc::new(incarnations), cursor }
+        Self { incarnations: Arc::new(incarnations), cursor }
     }
 
     fn is_complete(&self) -> bool {
@@ -181,14 +194,14 @@ impl<'a> SessionSearch<'a> {
     }
 
     /// `None` at the end, and if the runtime stops.
-    async fn find_next(&mut self) -> Option<Vec<Session>> {
+    async fn find_next(&mut self, group: &Group) -> Option<Vec<Session>> {
         let cursor = self.cursor?;
-        let shard = self.group.shard().clone();
+        let shard = group.shard().clone();
         let incarnations = self.incarnations.clone();
         let search = move || shard.find_sessions(&incarnations, cursor, SWEEP_SESSIONS_MAX);
         let (mut sessions, next_cursor) = spawn_blocking(search).await.ok()?;
         self.cursor = next_cursor;
-        sessions.retain(|session| self.group.owns(&session.device.user));
+        sessions.retain(|session| group.owns(&session.device.user));
         Some(sessions)
     }
 }

@@ -11,6 +11,7 @@
 //! older ones counted, a device that cannot handle a message would be woken after each connection. The
 //! exception is a session that has kept the wake-up of an earlier one away: see [`RecentEnds`].
 
+mod early;
 mod recent_ends;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -33,7 +34,7 @@ use tokio::task::coop::consume_budget;
 use tonic::Status;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use self::recent_ends::RecentEnds;
+use self::{early::EarlyWakeUps, recent_ends::RecentEnds};
 use super::report_feed::ReportKind;
 use crate::{
     chats::ChatProcesses,
@@ -58,11 +59,14 @@ pub(crate) struct EndedSession {
     epoch: u64,
     /// Later messages do not count. This is the last position of the entry that has ended the session.
     ended_at: Position,
+    /// The session's gateway, if [`EarlyWakeUps`] of that gateway have considered the same messages.
+    gateway: Option<(u32, u64)>,
 }
 
 pub(crate) struct WakeUpReports {
     replicas: Arc<Replicas>,
     chats: Arc<ChatProcesses>,
+    pub(super) early: EarlyWakeUps,
 }
 
 impl ReportKind for WakeUpReports {
@@ -130,7 +134,7 @@ impl ReportKind for WakeUpReports {
 
 impl WakeUpReports {
     pub(crate) fn new(replicas: &Arc<Replicas>, chats: &Arc<ChatProcesses>) -> Self {
-        Self { replicas: replicas.clone(), chats: chats.clone() }
+        Self { replicas: replicas.clone(), chats: chats.clone(), early: EarlyWakeUps::default() }
     }
 
     /// Also true if this node cannot tell, for example because the user has moved to another cell. The
@@ -142,6 +146,9 @@ impl WakeUpReports {
         let shard = replica.shard();
         if shard.last_position().index() < ended.ended_at.index() || replica.is_learner() {
             return true;
+        }
+        if ended.gateway.is_some_and(|it| self.early.include(replica.id(), it, ended.ended_at)) {
+            return false;
         }
         let is_live = |it: &Session| !self.replicas.has_ended(it.gateway_id, it.incarnation);
         if shard.sessions_for(&ended.device).iter().any(is_live) {
@@ -170,7 +177,8 @@ impl EndedSession {
         // A slice would keep the whole entry in memory.
         device.user = Bytes::copy_from_slice(&device.user);
         recent.insert(device.clone(), epoch, shard.calendar().to_unix_ms(entry.stamp_ms));
-        Some(Self { device, epoch, ended_at })
+        let gateway = (epoch == session.epoch).then_some((session.gateway_id, session.incarnation));
+        Some(Self { device, epoch, ended_at, gateway })
     }
 
     /// Like [`Self::find`], for a session of an ended gateway that has not been released yet.
@@ -180,7 +188,7 @@ impl EndedSession {
         if !may_have_unread_message(shard, &device, session, session.epoch) {
             return None;
         }
-        Some(Self { device, epoch: session.epoch, ended_at: shard.last_position() })
+        Some(Self { device, epoch: session.epoch, ended_at: shard.last_position(), gateway: None })
     }
 
     /// True if a message of the session waits that wakes a device. Also true if there are too many
