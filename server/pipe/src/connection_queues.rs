@@ -70,11 +70,17 @@ pub(crate) struct ConnectionQueues {
     /// discarded. The memory of all unfinished lines bounds the surplus ones.
     acks: Vec<QueuedAck>,
     are_acks_due: bool,
+    /// The acks of a tab are not delayed: another worker may resume it, and must not repeat their messages.
+    is_tab: bool,
     /// True after `close`. Earlier lines are still served, and later ones are ignored.
     is_closing: bool,
 }
 
 impl ConnectionQueues {
+    pub(crate) fn mark_as_tab(&mut self) {
+        self.is_tab = true;
+    }
+
     pub(crate) fn add_send(&mut self, message: PipeMessage, memory: OwnedSemaphorePermit) {
         if !self.is_closing {
             self.sends.push_back(SendLine { message, memory });
@@ -100,7 +106,8 @@ impl ConnectionQueues {
         } else {
             return AckFollowUp::Nothing;
         }
-        if may_wait_for_refill || self.choose_ack_timing(window) == AckTiming::AtOnce {
+        let is_urgent = self.choose_ack_timing(window) == AckTiming::AtOnce;
+        if is_urgent || may_wait_for_refill || self.is_tab {
             self.make_acks_due();
             AckFollowUp::WakeTask
         } else if self.acks.len() == 1 {
@@ -219,6 +226,14 @@ mod tests {
 
         assert_eq!(ack(&mut queues, 3, None), AckFollowUp::StartDelay);
         queues.close();
+        assert_eq!(take(&mut queues), Some((1, AckTiming::WithNextWrite)));
+    }
+
+    #[test]
+    fn the_ack_of_a_tab_is_not_delayed() {
+        let mut queues = hand_out(1);
+        queues.mark_as_tab();
+        assert_eq!(ack(&mut queues, 1, None), AckFollowUp::WakeTask);
         assert_eq!(take(&mut queues), Some((1, AckTiming::WithNextWrite)));
     }
 

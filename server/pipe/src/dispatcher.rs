@@ -227,6 +227,9 @@ impl LineDispatcher {
             turns: self.turns.clone(),
             output: self.output.clone(),
         };
+        if login.is_shared {
+            connection.queues.access(ConnectionQueues::mark_as_tab);
+        }
         self.tasks.spawn(connection.run(gateway, login, memory));
         Ok(())
     }
