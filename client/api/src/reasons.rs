@@ -4,7 +4,7 @@
 
 /// The text for people that goes with [`MEMORY_FULL`] outside of values.
 pub const MEMORY_FULL_MESSAGE: &str =
-    "the store's memory is full: try again when waiting messages have been read";
+    "the store's memory is full: try again when data has been read, deleted or has expired";
 
 /// The reasons of one kind of call.
 #[derive(Debug)]

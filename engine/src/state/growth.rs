@@ -74,6 +74,7 @@ impl MemoryLevels {
 /// the memory. Its drain needs receipts too. So a small reserve begins wherever the state was found full.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MemoryGauge {
+    /// The least that the state has taken since it was found full.
     found_full_at_bytes: Option<u64>,
 }
 
@@ -89,7 +90,9 @@ impl MemoryGauge {
             self.found_full_at_bytes = None;
             return MemoryLevel::Ample;
         }
-        let found_full_at_bytes = *self.found_full_at_bytes.get_or_insert(used_bytes);
+        let found_full_at_bytes =
+            self.found_full_at_bytes.map_or(used_bytes, |it| it.min(used_bytes));
+        self.found_full_at_bytes = Some(found_full_at_bytes);
         let mut end_bytes = found_full_at_bytes + limit_bytes / SMALL_RESERVE_DIVISOR;
         if !is_exhausted {
             end_bytes = end_bytes.max(limit_bytes + limit_bytes / RESERVE_DIVISOR);
@@ -127,6 +130,10 @@ impl ReplicatedState {
             return self.find_level_of_message(message);
         }
         if let Some((claim, mailbox)) = command.claim().zip(command.claimed_mailbox()) {
+            // A tab that is resumed is stored already. Otherwise its page has to learn that it is gone.
+            if self.is_login_for_messages(command) || matches!(command, Command::ResumeTab(_)) {
+                return Full;
+            }
             let level =
                 self.users.read(&mailbox.user, |user| find_level_of_login(user, claim, &mailbox));
             let is_returning = level == Ample && self.has_primary_login(&mailbox);
@@ -148,6 +155,19 @@ impl ReplicatedState {
             Command::Access(_, AccessCommand::AddReport(..)) => Ample,
             _ => Full,
         }
+    }
+
+    /// True for a claim whose device will get waiting messages.
+    pub(super) fn is_login_for_messages(&self, command: &Command) -> bool {
+        let Some(mailbox) = command.claimed_mailbox() else { return false };
+        self.users.read(&mailbox.user, |user| match user.device(mailbox.device) {
+            Some(device) => device.has_messages(),
+            // The page of a tab that is gone opens a new one next.
+            None if matches!(command, Command::ResumeTab(_)) => {
+                !user.mailbox(PRIMARY_DEVICE).is_empty()
+            }
+            None => has_messages_for_new_device(user),
+        })
     }
 
     /// True for a primary device that has logged in lately, even if it is no longer stored.
@@ -179,11 +199,17 @@ fn find_level_of_mark(command: &Command, own_level: MemoryLevel) -> MemoryLevel 
     }
 }
 
-/// `mailbox` is the device whose messages the login gets.
-fn find_level_of_login(user: UserView<'_>, claim: &Claim, mailbox: &DeviceId) -> MemoryLevel {
-    if !user.mailbox(mailbox.device).is_empty() {
-        return MemoryLevel::Full;
+/// True if a new device may inherit messages, as in `messages_for_new_device`.
+fn has_messages_for_new_device(user: UserView<'_>) -> bool {
+    if user.skips_primary() {
+        return user.devices().any(|device| device.has_messages());
     }
+    let primary = user.device(PRIMARY_DEVICE);
+    primary.is_some_and(|it| it.has_messages() && it.last_seen_ms() == 0 && !it.has_keys())
+}
+
+/// For a login without waiting messages. `mailbox` is the device whose messages it would get.
+fn find_level_of_login(user: UserView<'_>, claim: &Claim, mailbox: &DeviceId) -> MemoryLevel {
     match user.device(claim.device.device) {
         Some(device) if claim.push_token.len() <= device.push_token().map_or(0, <[u8]>::len) => {
             MemoryLevel::Full
@@ -222,8 +248,8 @@ mod tests {
     fn a_state_that_is_found_far_beyond_its_limit_has_a_small_reserve() {
         let mut gauge = MemoryGauge::default();
         let levels =
-            [20_000, 20_100, 20_200, 9_000].map(|bytes| gauge.measure(bytes, 6_400, false));
-        assert_eq!(levels, [Reserve, LastReserve, Full, Reserve]);
+            [20_000, 20_100, 20_200, 9_000, 9_200].map(|bytes| gauge.measure(bytes, 6_400, false));
+        assert_eq!(levels, [Reserve, LastReserve, Full, Reserve, Full]);
     }
 
     #[test]

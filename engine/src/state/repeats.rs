@@ -71,7 +71,7 @@ impl ReplicatedState {
             Command::Erase(erase) => self
                 .users
                 .read(&erase.user, |user| user.devices().any(|device| device.has_messages())),
-            _ => command.claimed_mailbox().is_some_and(|device| has_messages(&device)),
+            _ => self.is_login_for_messages(command),
         }
     }
 

@@ -59,7 +59,7 @@ use crate::{
     time::Clock,
 };
 
-const MEMORY_FULL_MESSAGE: &str = "its memory is full until waiting messages have been read";
+const MEMORY_FULL_MESSAGE: &str = "its memory is full until data is read, deleted or has expired";
 
 const INCARNATION: u64 = 1;
 

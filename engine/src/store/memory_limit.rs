@@ -1,22 +1,32 @@
 //! The memory limit of an embedded store. It has the rules of a node with one shard.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::{
-    command::Command,
+    command::{Command, MessageKind},
     limits::VALUE_MEMORY_BYTES_MAX,
     os::{MachineMemory, MemorySample},
     shard::Shard,
-    state::{MemoryGauge, MemoryLevels, StateMemory},
+    state::{MemoryGauge, MemoryLevel, MemoryLevels, StateMemory},
 };
+
+/// A refused message holds up its conversation for at most this many rounds of the upkeep.
+const REFUSAL_ROUNDS: u8 = 2;
+/// Bounds the memory of the refusals.
+const REFUSED_CONVERSATIONS_MAX: usize = 16_384;
 
 #[derive(Debug)]
 pub(super) struct StoreMemoryLimit {
     machine: MachineMemory,
     /// What the values may take beside the other data. Writes read this and `is_ample` without a lock.
     value_bytes_max: AtomicU64,
+    /// True if every command is admitted.
     is_ample: AtomicBool,
     /// The lock is held while the two fields above change.
     known: Mutex<KnownMemory>,
@@ -29,6 +39,38 @@ struct KnownMemory {
     configured_bytes: Option<u64>,
     gauge: MemoryGauge,
     levels: MemoryLevels,
+    /// The first refused message, by sender and recipient. Its caller may have begun later ones, which must
+    /// not overtake it if memory becomes free just then.
+    refused: BTreeMap<(Bytes, Bytes), RefusedMessage>,
+}
+
+#[derive(Debug)]
+struct RefusedMessage {
+    id: [u8; 16],
+    rounds_left: u8,
+}
+
+impl KnownMemory {
+    fn admit(&mut self, shard: &Shard, command: &Command) -> bool {
+        let Some(message) = command.message().filter(|it| it.kind == MessageKind::Content) else {
+            return shard.admits(command, self.levels);
+        };
+        let conversation = (message.from.user.clone(), message.to_user.clone());
+        let refused_id = self.refused.get(&conversation).map(|refused| refused.id);
+        let mut levels = self.levels;
+        if refused_id.is_some_and(|id| id != message.message_id) {
+            levels.state = levels.state.max(MemoryLevel::Reserve);
+            return shard.admits(command, levels);
+        }
+        let is_admitted = shard.admits(command, levels);
+        if is_admitted {
+            self.refused.remove(&conversation);
+        } else if refused_id.is_some() || self.refused.len() < REFUSED_CONVERSATIONS_MAX {
+            let refused = RefusedMessage { id: message.message_id, rounds_left: REFUSAL_ROUNDS };
+            self.refused.insert(conversation, refused);
+        }
+        is_admitted
+    }
 }
 
 impl StoreMemoryLimit {
@@ -63,8 +105,8 @@ impl StoreMemoryLimit {
         if self.is_ample() {
             return true;
         }
-        let levels = self.known.lock().levels;
-        commands.iter().all(|command| shard.admits(command, levels))
+        let mut known = self.known.lock();
+        commands.iter().all(|command| known.admit(shard, command))
     }
 
     pub(super) fn configure(&self, value_bytes: u64, stored: StateMemory) {
@@ -75,7 +117,13 @@ impl StoreMemoryLimit {
     /// Measures the process again, because a container can be resized, and the rest of the process can grow.
     pub(super) fn follow_machine(&self, stored: StateMemory) -> MemorySample {
         let sample = self.machine.sample(stored.total(), stored.values);
-        self.known.lock().sample = sample;
+        let mut known = self.known.lock();
+        known.sample = sample;
+        known.refused.retain(|_, refused| {
+            refused.rounds_left -= 1;
+            refused.rounds_left > 0
+        });
+        drop(known);
         self.follow_state(stored);
         sample
     }
@@ -90,7 +138,7 @@ impl StoreMemoryLimit {
         let is_exhausted = stored.total() > room_bytes;
         let level = known.gauge.measure(stored.total(), limit_bytes, is_exhausted);
         known.levels = MemoryLevels::new(level, stored.marks, limit_bytes);
-        self.is_ample.store(known.levels.is_ample(), Relaxed);
+        self.is_ample.store(known.levels.is_ample() && known.refused.is_empty(), Relaxed);
 
         let other_bytes = stored.total() - stored.values;
         // A program that sets the limit for values also answers for the rest of its process.
@@ -145,7 +193,8 @@ mod tests {
         for _ in 1..refused_id {
             bob.ack(&bob.next().unwrap().unwrap()).unwrap();
         }
-        assert!(send(refused_id).is_ok());
+        assert!(send(refused_id + 1).is_err(), "it would overtake the refused message");
+        assert!(send(refused_id).is_ok() && send(refused_id + 1).is_ok());
         store.put("key", "value", None).unwrap();
     }
 

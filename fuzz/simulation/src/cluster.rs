@@ -101,7 +101,7 @@ impl Cluster {
         let server: BoxFuture<'_, _> = match host {
             Host::Node(_) => {
                 let config = configure_node(host, &FOUNDERS, self.first_shards);
-                Box::pin(run_node(config, self.disk(host), stopped))
+                Box::pin(run_node(config, self.disk(host), "/", stopped))
             }
             Host::Chat(_) => Box::pin(run_chat(host, stopped)),
             Host::Gateway(_) => Box::pin(run_gateway(host, stopped)),
@@ -142,13 +142,16 @@ pub(crate) fn configure_node(host: Host, founders: &[Host], shards: u32) -> Stor
     config
 }
 
+/// `system_root` has the files that describe the node's memory.
 pub(crate) async fn run_node(
     config: StoreConfig,
     disk: NodeDisk,
+    system_root: &str,
     stopped: impl Future<Output = ()>,
 ) -> Result<()> {
     let mut environment = Environment::default();
     environment.files = Arc::new(disk);
+    environment.system_root = system_root.into();
     let mut server = switchboard_store::start_with(config, environment).await?;
     tokio::select! {
         failure = server.wait() => return Err(failure.into()),

@@ -49,7 +49,9 @@ const START_UPTIME: Nanos = 100_000 * SECOND;
 /// What the wall clocks show at the start, in Unix time.
 const START_DATE: Nanos = 1_800_000_000 * SECOND;
 
-/// The only real file that a host can open. A chat process reads the secret of its webhook from it.
+/// A host can open the real files below this folder. They describe a machine with 8 MiB of memory.
+pub(crate) const SMALL_MACHINE_ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/small-machine");
+/// The only other real file. A chat process reads the secret of its webhook from it.
 pub(crate) const WEBHOOK_SECRET_FILE: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/webhook-secret.txt");
 

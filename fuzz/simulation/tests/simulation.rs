@@ -40,6 +40,11 @@ fn every_guarantee_holds_under_faults() {
 }
 
 #[test]
+fn a_backlog_that_fills_the_memory_drains() {
+    assert_passes("--seed=1 --seconds=1 --faults=transfer --stories=backlog-fills-the-memory");
+}
+
+#[test]
 fn a_seed_gives_the_same_run_with_logs_on() {
     assert_passes("--seed=3 --seconds=6 --faults=power-cut,client-link --twice");
 }

@@ -19,14 +19,14 @@ use switchboard_engine::{
 };
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
-    time::timeout,
+    time::{sleep, timeout},
 };
 
 use crate::{
     connection_queues::{ConnectionQueues, QueuedAck, SendLine},
     delivery::{FETCH_TURNS, MessageDelivery},
     inbox::TaskInbox,
-    limits::RELEASE_WAIT_MAX,
+    limits::{DRAIN_PAUSE_MAX, DRAIN_TIME_MAX, RELEASE_WAIT_MAX},
     output::PipeOutput,
     protocol::{
         command::{PipeLogin, PipeMessage, PipeMessageId},
@@ -121,9 +121,33 @@ impl PipeConnection {
     /// One group is in flight at a time. So no send begins after a failed one, which it would overtake.
     async fn send_all(&self, connection: &Connection) -> Result<(), FailureCause> {
         while let Some(group) = self.queues.wait(ConnectionQueues::take_sends).await {
-            Box::pin(self.send_group(connection, group)).await?;
+            if let Err(cause) = Box::pin(self.send_group(connection, group)).await {
+                let _ = Box::pin(timeout(DRAIN_TIME_MAX, self.wait_for_drain())).await;
+                return Err(cause);
+            }
         }
         Ok(())
+    }
+
+    /// Returns when the device pauses its acks, or the gateway closes the connection.
+    ///
+    /// A device repeats a failed send as soon as it is back. If that ended each connection at once, the
+    /// device could not read the backlog that fills the store's memory or disk.
+    async fn wait_for_drain(&self) {
+        let drop_sends =
+            async { while self.queues.wait(ConnectionQueues::take_sends).await.is_some() {} };
+        let wait_for_pause = async {
+            self.queues.access(ConnectionQueues::take_progress);
+            sleep(DRAIN_PAUSE_MAX).await;
+            while self.queues.access(ConnectionQueues::take_progress) {
+                sleep(DRAIN_PAUSE_MAX).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = drop_sends => {}
+            () = wait_for_pause => {}
+        }
     }
 
     async fn send_group(

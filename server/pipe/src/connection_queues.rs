@@ -70,6 +70,8 @@ pub(crate) struct ConnectionQueues {
     /// discarded. The memory of all unfinished lines bounds the surplus ones.
     acks: Vec<QueuedAck>,
     are_acks_due: bool,
+    /// True if a message was acknowledged since [`Self::take_progress`].
+    has_progress: bool,
     /// The acks of a tab are not delayed: another worker may resume it, and must not repeat their messages.
     is_tab: bool,
     /// True after `close`. Earlier lines are still served, and later ones are ignored.
@@ -79,6 +81,10 @@ pub(crate) struct ConnectionQueues {
 impl ConnectionQueues {
     pub(crate) fn mark_as_tab(&mut self) {
         self.is_tab = true;
+    }
+
+    pub(crate) fn take_progress(&mut self) -> bool {
+        std::mem::take(&mut self.has_progress)
     }
 
     pub(crate) fn add_send(&mut self, message: PipeMessage, memory: OwnedSemaphorePermit) {
@@ -100,6 +106,7 @@ impl ConnectionQueues {
         }
         let may_wait_for_refill = self.count_room(window) < window.div_ceil(2);
         if self.handed_out.acknowledge(target) {
+            self.has_progress = true;
             self.acks.push(QueuedAck::Removal { target, request });
         } else if let Some(request) = request {
             self.acks.push(QueuedAck::Surplus { request, _memory: memory });

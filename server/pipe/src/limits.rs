@@ -17,6 +17,10 @@ pub const WINDOW_DEFAULT: NonZero<u16> = NonZero::new(64).unwrap();
 pub(crate) const CONNECTIONS_MAX: usize = 4 * 1024 * 1024;
 /// After this time, `close` is answered although the store has not confirmed the release.
 pub(crate) const RELEASE_WAIT_MAX: Duration = Duration::from_secs(10);
+/// After a send that must be repeated, a connection ends once its device has acknowledged nothing for this time.
+pub(crate) const DRAIN_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// It ends after this time in any case, because its later sends get no answer meanwhile.
+pub(crate) const DRAIN_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// The memory of the lines whose calls have not returned. At this limit, reading pauses.
 pub(crate) const UNFINISHED_BYTES_MAX: usize = 128 * 1024 * 1024;

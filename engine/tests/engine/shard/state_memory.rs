@@ -10,7 +10,9 @@ use switchboard_engine::{
     },
 };
 
-use super::support::{LogDriver, TestReplica, ack, claim, claim_tab, device, enqueue, release};
+use super::support::{
+    LogDriver, TestReplica, ack, claim, claim_tab, device, enqueue, release, resume_tab,
+};
 
 fn start() -> (TestReplica, LogDriver) {
     let replica = TestReplica::new(1, ShardOptions::default());
@@ -104,6 +106,10 @@ fn each_level_admits_less_and_none_blocks_the_drain() {
         (Command::Erase(Erase { user: "new".into() }), LastReserve),
         (waiting, Full),
         (claim(&bob, 1), Full),
+        (claim(&device("bob", 2), 1), Full),
+        (marked(claim(&device("bob", 2), 1), 11), Full),
+        (resume_tab(&device("new", 900), 1, 0), Full),
+        (marked(resume_tab(&device("bob", 900), 1, 0), 12), Full),
         (marked(claim(&bob, 1), 5), Full),
         (claim_tab(&device("bob", 900), 1, 0), Full),
         (claim_with_push_token("ann", 10), Full),

@@ -51,7 +51,6 @@ impl MemoryReports {
     }
 }
 
-#[derive(Clone)]
 struct DatedShares {
     shares: Arc<MemoryShares>,
     /// When a write needs new shares. `None` if they last until the next sample.
@@ -83,8 +82,13 @@ impl Default for MemoryAllowance {
 
 impl MemoryAllowance {
     pub(super) fn shares(&self, raft: &Node) -> Arc<MemoryShares> {
-        let DatedShares { shares, expires_at } = self.current.lock().clone();
-        if expires_at.is_some_and(|at| at <= Instant::now()) { self.divide(raft) } else { shares }
+        let mut current = self.current.lock();
+        // Other threads use the old shares while this one makes new ones.
+        if current.expires_at.take_if(|at| *at <= Instant::now()).is_none() {
+            return current.shares.clone();
+        }
+        drop(current);
+        self.divide(raft)
     }
 
     /// Makes new shares.

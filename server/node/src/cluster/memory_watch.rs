@@ -155,7 +155,7 @@ impl MemoryWatch {
     }
 
     pub(crate) fn note_refused_value(&self) {
-        let shares = self.divide_memory();
+        let shares = self.replicas.memory_shares();
         let room_bytes = shares.state_growth_min.min(shares.value_growth_min);
         self.own.lock().refused_value = Some(RefusedValue { at: Instant::now(), room_bytes });
     }

@@ -122,6 +122,25 @@ fn a_send_that_the_store_cannot_decide_ends_its_connection_without_an_answer() {
 }
 
 #[test]
+fn a_device_whose_send_a_full_store_refuses_reads_its_backlog_before_its_connection_ends() {
+    let mut parent = TestParent::start();
+    fill_mailbox_of_bob(&parent, [MessageKind::Content; 100]);
+    parent.connect(1, "bob");
+    let window = u128::from(WINDOW_DEFAULT.get());
+    let messages =
+        Vec::from_iter((0..window).map(|number| parent.expect(&json!({"id": id(number)}))));
+    parent.files.set_capacity(Some(parent.files.used()));
+    parent.write(&send_line(1, 1, "alice", ""));
+    for message in &messages {
+        parent.write(&ack_line(message));
+    }
+    for number in window..100 {
+        parent.expect(&json!({"type": "message", "id": id(number)}));
+    }
+    parent.expect(&json!({"type": "ended", "code": "unavailable"}));
+}
+
+#[test]
 fn a_closed_output_ends_the_pipe_like_a_closed_input() {
     let mut parent = TestParent::start();
     parent.connect(1, "alice");

@@ -4,14 +4,16 @@ use std::ffi::{CStr, c_char, c_int, c_uint, c_ulong, c_void};
 
 use super::{fail, is_real, simulate};
 use crate::kernel::mode::is_simulated;
-use crate::kernel::{Errno, WEBHOOK_SECRET_FILE};
+use crate::kernel::{Errno, SMALL_MACHINE_ROOT, WEBHOOK_SECRET_FILE};
 
 /// A host sees no file of the machine, because that could change a run. Nodes have simulated disks.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn open64(path: *const c_char, flags: c_int, mode: c_uint) -> c_int {
     // SAFETY: the caller passes a string that ends with a zero.
     let name = unsafe { CStr::from_ptr(path) }.to_bytes();
-    if !is_simulated() || name == WEBHOOK_SECRET_FILE.as_bytes() {
+    let is_visible =
+        name == WEBHOOK_SECRET_FILE.as_bytes() || name.starts_with(SMALL_MACHINE_ROOT.as_bytes());
+    if !is_simulated() || is_visible {
         return_real!(SYS_open, path, flags, mode);
     }
     fail(Errno(libc::ENOENT))
