@@ -47,7 +47,7 @@ pub struct MemoryLevels {
 }
 
 impl MemoryLevels {
-    /// `limit_bytes` is the shard's part of the limit for all that is stored.
+    /// The bytes are those of a whole node or embedded store. `limit_bytes` is its limit for all that is stored.
     #[must_use]
     pub fn new(state: MemoryLevel, mark_bytes: u64, limit_bytes: u64) -> Self {
         // The reserve of the marks is as large as their budget. Its second half is the last reserve.

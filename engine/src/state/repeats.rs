@@ -24,7 +24,7 @@ pub(crate) enum MarkNeed {
     None,
     /// The command has a mark already, and so changes nothing.
     Repeat,
-    /// The command leaves a mark, and removes waiting messages, or is a login that gets some.
+    /// The command leaves a mark, and removes waiting messages, logs in for them, or cancels a session.
     ForDrain,
     New,
 }
@@ -42,7 +42,8 @@ impl ReplicatedState {
         let has_mark = |id| self.find_mark(id).is_some();
         match command {
             Command::CancelClaim(cancel) if !cancel.mark_id().is_some_and(has_mark) => {
-                MarkNeed::New
+                let ends_session = self.find_cancelled_session(cancel).is_some();
+                if ends_session { MarkNeed::ForDrain } else { MarkNeed::New }
             }
             Command::Marked(marked) if has_mark(marked.id) => MarkNeed::Repeat,
             Command::Marked(marked) => {
@@ -158,17 +159,22 @@ impl ReplicatedState {
         if let Some(id) = command.mark_id() {
             self.leave_mark(context, id, CommandStatus::Ok, [0, 0]);
         }
+        let Some(session) = self.find_cancelled_session(command) else {
+            return ReleaseReply { status: CommandStatus::Ok, session: None };
+        };
+        let release = Release { device: command.device.clone(), epoch: session.epoch };
+        self.sessions().release(context, &release)
+    }
+
+    /// The session that the cancelled claim has got, unless it has ended.
+    fn find_cancelled_session(&self, command: &CancelClaim) -> Option<SessionRecord> {
         let CancelClaim { device, gateway_id, incarnation, connection_id } = command;
-        let session = self.users.read(&device.user, |user| user.device(device.device)?.session());
-        if let Some(session) = session
-            && session.gateway_id == *gateway_id
+        let session =
+            self.users.read(&device.user, |user| user.device(device.device)?.session())?;
+        let is_same_connection = session.gateway_id == *gateway_id
             && session.incarnation == *incarnation
-            && session.connection_id == *connection_id
-        {
-            let release = Release { device: device.clone(), epoch: session.epoch };
-            return self.sessions().release(context, &release);
-        }
-        ReleaseReply { status: CommandStatus::Ok, session: None }
+            && session.connection_id == *connection_id;
+        is_same_connection.then_some(session)
     }
 
     /// The reply to a claim whose connection has the device's session already.
@@ -251,7 +257,7 @@ impl ReplicatedState {
     }
 }
 
-/// False for a command whose later attempts can remove only what this one removes.
+/// False for a command whose later attempts can remove no message that is sent after this one.
 fn leaves_mark(marked: &MarkedCommand, position: u64, format: u32) -> bool {
     let Command::Ack(ack) = &*marked.command else { return true };
     let has_only_earlier_seqs =

@@ -106,7 +106,9 @@ impl StoreMemoryLimit {
             return true;
         }
         let mut known = self.known.lock();
-        commands.iter().all(|command| known.admit(shard, command))
+        // No caller repeats a cancellation, and its claim may still wait for its commit.
+        let is_cancellation = |command: &Command| matches!(command, Command::CancelClaim(_));
+        commands.iter().all(|command| is_cancellation(command) || known.admit(shard, command))
     }
 
     pub(super) fn configure(&self, value_bytes: u64, stored: StateMemory) {

@@ -104,6 +104,22 @@ fn an_ack_of_a_future_seq_leaves_a_mark_that_spares_the_message_with_that_seq() 
 }
 
 #[test]
+fn the_cancellation_of_a_claim_that_has_its_session_counts_as_drain() {
+    let state = new_state(FORMAT_LASTING_MARKS);
+    let claim = Claim {
+        device: bob(),
+        gateway_id: 1,
+        incarnation: 1,
+        connection_id: 5,
+        push_token: "".into(),
+    };
+    apply(&state, &Command::Claim(claim));
+    let cancel = |connection_id| Command::CancelClaim(CancelClaim::new(bob(), 1, 1, connection_id));
+    assert_eq!(state.mark_need(&cancel(5)), MarkNeed::ForDrain);
+    assert_eq!(state.mark_need(&cancel(6)), MarkNeed::New);
+}
+
+#[test]
 fn a_mark_is_for_the_drain_only_if_its_call_removes_messages() {
     let removals = [
         ack(0, u64::MAX, &[]),

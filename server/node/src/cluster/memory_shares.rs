@@ -191,9 +191,10 @@ impl MemoryShares {
         let level = gauge.measure(used, limit, survey.is_exhausted);
         let growth = allow_growth(limit, used, groups.len());
         self.state_growth_min = self.state_growth_min.min(growth);
+        let mark_bytes = survey.sum(groups, |usage| usage.mark_bytes);
+        let allowed = MemoryLevels::new(level, mark_bytes, limit);
         for group in groups {
             let usage = survey.usage_of(*group);
-            let allowed = MemoryLevels::new(level, usage.mark_bytes, limit / groups.len() as u64);
             let levels = &mut self.limit_growth(*group, usage, growth).levels;
             levels.state = levels.state.max(allowed.state);
             levels.marks = levels.marks.max(allowed.marks);
@@ -231,7 +232,7 @@ impl MemoryShares {
         self.by_group.values().any(|share| share.levels.state != MemoryLevel::Ample)
     }
 
-    /// True if a shard has used up its budget for marks.
+    /// True if a node has used up its budget for marks.
     pub(super) fn are_marks_full(&self) -> bool {
         self.by_group.values().any(|share| share.levels.marks != MemoryLevel::Ample)
     }
