@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use switchboard_engine::{
-    GroupId,
-    internal::{Command, META_GROUP, ShardRange, ValueKey, ValueOutcome, ValueReply},
+use switchboard_engine::internal::{
+    Command, META_GROUP, ShardRange, ValueKey, ValueOutcome, ValueReply,
 };
 use switchboard_raft::shard_of;
 
