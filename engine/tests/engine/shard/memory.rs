@@ -101,15 +101,16 @@ fn an_import_in_place_goes_on_after_each_write_that_finds_the_disk_full() {
     }
     let mut export = Vec::new();
     leader.shard.export(&mut export).unwrap();
-    let capacity = AtomicU64::new(replica.files.used());
-    replica.files.set_capacity(Some(replica.files.used()));
+    let used = replica.files.used();
+    let capacity = AtomicU64::new(used);
+    replica.files.set_capacity(Some(used));
     let add_room = |_: &(dyn std::error::Error + 'static)| {
         assert!(replica.shard.checkpoint().is_err(), "a checkpoint does not wait for the import");
         replica.files.set_capacity(Some(capacity.fetch_add(32 << 10, Ordering::Relaxed)));
         true
     };
     replica.shard.import_in_place(&mut &export[..], &add_room).unwrap();
-    assert!(capacity.into_inner() >= replica.files.used(), "the room was added in small steps");
+    assert!(capacity.into_inner() > used + 100_000, "the import has waited several times");
 
     replica.files.set_capacity(None);
     let mut again = Vec::new();
