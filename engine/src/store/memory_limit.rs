@@ -154,7 +154,10 @@ impl StoreMemoryLimit {
 
 #[cfg(test)]
 mod tests {
-    use std::{fs, time::SystemTime};
+    use std::{
+        fs,
+        time::{Duration, SystemTime},
+    };
 
     use super::*;
     use crate::{DirectoryError, Options, Store, ValueError, fs::sim::SimFiles, log::WriterMode};
@@ -176,6 +179,7 @@ mod tests {
         options.log.writer = WriterMode::Stepped;
         options.log.segment_bytes = 4 << 20;
         options.log.reserve_bytes = 0;
+        let issued_at = SystemTime::UNIX_EPOCH + Duration::from_millis(options.clock.unix_ms());
         let store = Store::open("/store", options).unwrap();
         let directory = store.directory();
         let gateway = directory.gateway("gateway").unwrap();
@@ -188,10 +192,10 @@ mod tests {
         let Err(DirectoryError::Unavailable { message }) = send(refused_id) else { panic!() };
         assert!(message.contains("memory"), "{message}");
         assert!(matches!(store.put("key", "value", None), Err(ValueError::MemoryFull { .. })));
-        assert!(gateway.connect(("ann", 1), SystemTime::now()).is_err());
+        assert!(gateway.connect(("ann", 1), issued_at).is_err());
         assert!(send(1).is_ok());
 
-        let bob = gateway.connect(("bob", 1), SystemTime::now()).unwrap();
+        let bob = gateway.connect(("bob", 1), issued_at).unwrap();
         for _ in 1..refused_id {
             bob.ack(&bob.next().unwrap().unwrap()).unwrap();
         }

@@ -164,12 +164,14 @@ fn each_kind_counts_about_the_memory_that_it_takes() {
         internal::{EntryBuilder, EntryPayload, MachineMemory},
     };
 
+    type BuildCommand = fn(u64) -> Command;
+
     fn name(number: u64) -> String {
         format!("user-{number:027}")
     }
 
     crate::store::run_alone("each_kind_counts_about_the_memory_that_it_takes", || {
-        let kinds: [(&str, u64, fn(u64) -> Command); 7] = [
+        let kinds: [(&str, u64, BuildCommand); 7] = [
             ("a start", 20_000, |n| claim_with_push_token(&name(n), 100)),
             ("single messages", 60_000, |n| enqueue(&name(n), 1, n, "")),
             ("deep mailboxes", 100_000, |n| enqueue(&name(n % 50), 1, n, "")),
