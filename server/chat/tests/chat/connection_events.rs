@@ -50,11 +50,15 @@ impl EventCluster {
         let request = v1::InitClusterRequest { peers, shards: 1 };
         ClusterServiceClient::new(channel).init_cluster(request).await.unwrap();
         let client = Client::connect(&addresses, ClientOptions::default()).unwrap();
-        let gateway =
-            Registration::start(client.clone(), "own", NO_ADDRESS, Kind::Gateway, Load::default);
-        let gateway = gateway.unwrap();
-        let lease = *gateway.lease().wait_for(Lease::is_held).await.unwrap();
+        let (gateway, lease) = register_gateway(&client, "own").await;
         Self { stores, addresses, client, gateway, lease, data }
+    }
+
+    /// Ends the gateway, whose sessions are then left to the sweep.
+    pub(crate) async fn replace_gateway(&mut self) {
+        let (successor, lease) = register_gateway(&self.client, "successor").await;
+        self.lease = lease;
+        std::mem::replace(&mut self.gateway, successor).deregister().await;
     }
 
     /// Returns when the webhook has got an event, so that the store is known to collect them.
@@ -94,6 +98,14 @@ impl EventCluster {
             }
         }
     }
+}
+
+async fn register_gateway(client: &Client, name: &str) -> (Registration, Lease) {
+    let gateway =
+        Registration::start(client.clone(), name, NO_ADDRESS, Kind::Gateway, Load::default);
+    let gateway = gateway.unwrap();
+    let lease = *gateway.lease().wait_for(Lease::is_held).await.unwrap();
+    (gateway, lease)
 }
 
 /// The times of a user's events by epoch and by whether the session has ended. Repeats count once.

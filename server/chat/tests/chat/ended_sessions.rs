@@ -296,7 +296,7 @@ async fn an_ended_gateway_wakes_more_devices_than_the_chat_process_has_room_for(
 async fn a_failing_webhook_for_events_loses_no_event_and_neither_holds_nor_doubles_a_wake_up() {
     /// The events of this many claims hold a sweep.
     const CLAIMS: usize = 5_000;
-    let cluster = EventCluster::start(1).await;
+    let mut cluster = EventCluster::start(1).await;
     let mut webhook = WebhookReceiver::start().await;
     let mut back_end = WebhookReceiver::start().await;
     back_end.add_answers([WebhookAnswer::Status(503); 10_000]);
@@ -311,7 +311,7 @@ async fn a_failing_webhook_for_events_loses_no_event_and_neither_holds_nor_doubl
         cluster.claim(users.iter().map(|user| phone(user)).collect()).await;
     }
     cluster.enqueue(vec![text_to("user-0"), receipt_to("user-1")]).await;
-    cluster.gateway.deregister().await;
+    cluster.replace_gateway().await;
 
     assert_eq!(list_woken(&webhook.next().await), list_phones(["user-0"]));
     let shard = cluster.stores[0].node().replicas.shard_replicas().remove(0);
