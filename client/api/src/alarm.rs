@@ -115,11 +115,10 @@ alarms! {
     LINK_CUT = "link_cut", [store], Warning;
     /// A gateway [cannot get the keys](../logins.md#check-login-tokens) for login tokens.
     LOGIN_KEYS = "login_keys", [gateway], RefusalIf("it has no key from one of its sources");
-    /// Values use 90 % of their [memory limit](../operations/capacity.md#the-memory-limit), the
-    /// node uses 90 % of its memory, or a write was refused for memory in the last minute. The text
-    /// says if a rebalance would help.
-    MEMORY = "memory", [store],
-        RefusalIf("values cannot grow, or a write was refused in the last minute");
+    /// The [stored data](../operations/monitor.md#the-memory-fills-up) takes 75 % of a node's limit,
+    /// values take 90 % of `value_memory_bytes_max`, or the node uses 90 % of its memory. The text
+    /// says which kind of data has grown, and if a rebalance would help.
+    MEMORY = "memory", [store], RefusalIf("new data is refused");
     /// Two processes have the same `name`. The one that started first registers as `NAME@ADDRESS`.
     NAME = "name", [gateway, chat], Warning;
     /// Another node was started from an
@@ -140,6 +139,9 @@ alarms! {
     SET_ASIDE = "set_aside", [store], Warning;
     /// The cluster has several nodes, but this one still sets `single`.
     SINGLE = "single", [store], Warning;
+    /// A replica [cannot catch up](../operations/repair.md#a-snapshot-does-not-get-through). This node
+    /// has no room for its snapshot, or sends one that has got no further for a minute.
+    SNAPSHOT = "snapshot", [store], Failure;
     /// For a minute, a shard has kept its core 80 % busy, while other cores lead no shard. A
     /// [hot key](../operations/monitor.md#find-what-is-busy) does not raise it.
     SPLIT = "split", [store], Warning;

@@ -526,7 +526,11 @@ impl Transport for PeerNodes {
             let sent = snapshot::send(target, group, vote, run_id, snapshot).await;
             sent.map_err(|error| {
                 tracing::warn!(to, group, %error, "another node did not install a snapshot");
-                TransportError::Broken(to)
+                if error.code() == tonic::Code::ResourceExhausted {
+                    TransportError::NoRoom(to)
+                } else {
+                    TransportError::Broken(to)
+                }
             })
         })
     }
