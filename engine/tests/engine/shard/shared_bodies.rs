@@ -6,8 +6,8 @@ use bytes::Bytes;
 use switchboard_engine::{
     Rules,
     internal::{
-        Command, Enqueue, FORMAT_NEWEST, HandOverCommand, PublishKeys, RaiseFormat, Shard,
-        ShardOptions, ShardRange,
+        Command, Enqueue, EnqueueReply, FORMAT_NEWEST, HandOverCommand, PublishKeys, RaiseFormat,
+        Shard, ShardOptions, ShardRange,
         fs::{sim::Random, write_atomic},
         limits::DAY_MS,
     },
@@ -198,9 +198,12 @@ fn a_body_stays_with_the_later_copies_when_the_first_has_expired() {
     }
 }
 
-/// Where the `nth` copy of a message begins in an export or a checkpoint.
-fn find_copy(file: &[u8], seq: u64, nth: usize) -> usize {
-    let mut copies = (0..file.len()).filter(|at| file[*at..].starts_with(&seq.to_le_bytes()));
+/// Where the `nth` copy of a message begins in an export or a checkpoint. The seq alone is mostly
+/// zeros, and occurs elsewhere too.
+fn find_copy(file: &[u8], message: &EnqueueReply, nth: usize) -> usize {
+    let stored = &message.stored[0];
+    let fields = [stored.seq, stored.prev_seq, message.expires_at_ms].map(u64::to_le_bytes);
+    let mut copies = (0..file.len()).filter(|at| file[*at..].starts_with(fields.as_flattened()));
     copies.nth(nth).expect("a copy")
 }
 
@@ -213,7 +216,7 @@ fn an_export_whose_copies_disagree_about_their_record_is_refused() {
     let export = export_shard(&source.shard);
     for field in [CRC_OFFSET, SHAPE_OFFSET] {
         let mut altered = export.clone();
-        altered[find_copy(&export, reply.stored[0].seq, 1) + field] ^= 1;
+        altered[find_copy(&export, &reply, 1) + field] ^= 1;
         let verified = Shard::verify_export(GROUP, &mut &with_correct_crcs(altered)[..]);
         let error = verified.expect_err("the second copy differs");
         assert!(error.to_string().contains("copies of a message differ"), "{error}");
@@ -231,20 +234,20 @@ fn a_checkpoint_frees_the_separate_records_of_copies() {
     // A twin has the same record. It expires on another day, so it gets another body file.
     let Command::Enqueue(twin) = enqueue("ann", 1, 1, body.clone()) else { unreachable!() };
     let twin = Command::Enqueue(Enqueue { ttl_ms: DAY_MS, ..twin });
-    let [seq, twin_seq] = [to_all, twin]
-        .map(|message| enqueue_reply(driver.propose_one(&[&replica], message)).stored[0].seq);
+    let [to_all, twin] =
+        [to_all, twin].map(|message| enqueue_reply(driver.propose_one(&[&replica], message)));
     let at = replica.shard.checkpoint().expect("checkpoint");
 
     let dir = Path::new("/data/checkpoints");
     let name = format!("{GROUP}-{:016x}.ckpt", at.index);
     let mut file = replica.files.content(&dir.join(&name)).expect("the checkpoint");
-    let twin_location = find_copy(&file, twin_seq, 0) + LOCATION_OFFSET;
-    let second_location = find_copy(&file, seq, 1) + LOCATION_OFFSET;
+    let twin_location = find_copy(&file, &twin, 0) + LOCATION_OFFSET;
+    let second_location = find_copy(&file, &to_all, 1) + LOCATION_OFFSET;
     file.copy_within(twin_location..twin_location + LOCATION_BYTES, second_location);
     write_atomic(&replica.files, dir, &name, &with_correct_crcs(file)).expect("written");
 
     let replica = replica.reopen();
-    driver.propose_one(&[&replica], ack(&device("ann", 1), 0, twin_seq));
+    driver.propose_one(&[&replica], ack(&device("ann", 1), 0, twin.stored[0].seq));
     assert_about(total_file_bytes(&replica, "old"), 2 * BODY_BYTES);
     replica.shard.checkpoint().expect("checkpoint");
     assert_about(total_file_bytes(&replica, "old"), BODY_BYTES);
