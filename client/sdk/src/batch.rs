@@ -29,13 +29,17 @@ use crate::{
 
 /// The response of one node to its part of a batch.
 struct NodeResponse {
-    response: AnyResponse,
+    /// `None` if the node has refused all items because the memory is full.
+    response: Option<AnyResponse>,
     has_lost_attempt: bool,
 }
 
 impl NodeResponse {
-    fn into_results<R: BatchResponse + 'static>(self) -> Vec<R::ItemResult> {
-        let mut response: R = self.response.into_typed();
+    fn into_results<R: BatchResponse + 'static>(self, count: usize) -> Vec<R::ItemResult> {
+        let Some(response) = self.response else {
+            return std::iter::repeat_with(R::memory_full_result).take(count).collect();
+        };
+        let mut response: R = response.into_typed();
         if self.has_lost_attempt {
             response.replace_overloaded_with_unavailable();
         }
@@ -72,14 +76,14 @@ impl ClientCore {
         if let [only] = &mut responses[..]
             && let Some(response) = only.take()
         {
-            let mut results = response.into_results::<M::Response>();
+            let mut results = response.into_results::<M::Response>(count);
             results.resize_with(count, M::Response::unavailable_result);
             return Ok(results);
         }
         let mut merge = ResultMerge::new(count, responses.len());
         for (positions, response) in positions_by_call.iter().zip(responses) {
             if let Some(response) = response {
-                merge.add(positions, response.into_results::<M::Response>());
+                merge.add(positions, response.into_results::<M::Response>(positions.len()));
             }
         }
         Ok(merge.finish(M::Response::unavailable_result))
@@ -100,8 +104,10 @@ impl ClientCore {
             let mut rejection = None;
             for CallOutcome { result, has_lost_attempt } in calls.await {
                 match result {
-                    Ok(response) => {
-                        responses.push(Some(NodeResponse { response, has_lost_attempt }))
+                    Ok(response) => responses
+                        .push(Some(NodeResponse { response: Some(response), has_lost_attempt })),
+                    Err(error) if error.is_memory_full() && !has_lost_attempt => {
+                        responses.push(Some(NodeResponse { response: None, has_lost_attempt }))
                     }
                     Err(error @ Error::Rejected { .. }) => rejection = Some(error),
                     // An earlier attempt may have been executed, even if the last one was not.

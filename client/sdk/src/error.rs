@@ -41,8 +41,8 @@ impl Error {
         Self::Rejected { reason: reason.to_owned(), message: message.into() }
     }
 
-    /// Whether the store has refused the call because its memory is full. That ends when waiting
-    /// messages have been read.
+    /// Whether the store has refused the call because its memory is full. That ends when data is read,
+    /// deleted or has expired. The client does not repeat such a call by itself.
     #[must_use]
     pub fn is_memory_full(&self) -> bool {
         matches!(self, Self::Retryable { reason, .. } if reason == reasons::MEMORY_FULL)

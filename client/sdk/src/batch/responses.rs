@@ -15,13 +15,18 @@ pub(crate) trait BatchResponse {
     /// The result of an item that no node has answered.
     fn unavailable_result() -> Self::ItemResult;
 
+    /// The result of an item that was refused at the memory limit.
+    fn memory_full_result() -> Self::ItemResult {
+        Self::unavailable_result()
+    }
+
     /// For a response that follows a lost attempt. OVERLOADED would promise that an item has had no
     /// effect, so such items become UNAVAILABLE.
     fn replace_overloaded_with_unavailable(&mut self) {}
 }
 
 macro_rules! batch_responses {
-    ($($response:ident($module:ident),)*) => {$(
+    ($($response:ident($module:ident $(, $memory_flag:ident)?),)*) => {$(
         impl BatchResponse for v1::$response {
             type ItemResult = v1::$module::Result;
 
@@ -38,6 +43,12 @@ macro_rules! batch_responses {
             }
 
             #[allow(clippy::needless_update, reason = "some results have only a status")]
+            fn memory_full_result() -> Self::ItemResult {
+                let status = ItemStatus::Overloaded.into();
+                Self::ItemResult { status, $($memory_flag: true,)? ..Default::default() }
+            }
+
+            #[allow(clippy::needless_update, reason = "some results have only a status")]
             fn unavailable_result() -> Self::ItemResult {
                 Self::ItemResult { status: ItemStatus::Unavailable.into(), ..Default::default() }
             }
@@ -47,12 +58,12 @@ macro_rules! batch_responses {
 
 batch_responses! {
     AckResponse(ack_response),
-    EnqueueResponse(enqueue_response),
+    EnqueueResponse(enqueue_response, is_memory_full),
     CancelClaimResponse(cancel_claim_response),
     ChangeAccessResponse(change_access_response),
     ChargeResponse(charge_response),
     CheckAccessResponse(check_access_response),
-    ClaimResponse(claim_response),
+    ClaimResponse(claim_response, is_memory_full),
     EraseResponse(erase_response),
     ForgetPushTokenResponse(forget_push_token_response),
     GetValuesResponse(get_values_response),

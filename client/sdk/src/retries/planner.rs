@@ -110,6 +110,8 @@ impl RetryPlanner {
         self.record(failure);
         let pause = match (failure.kind, &failure.error) {
             (FailureKind::Expired, _) | (_, Error::Rejected { .. }) => return NextStep::GiveUp,
+            // Memory stays full for long, and the calls of its drain may wait behind this one.
+            (_, error) if error.is_memory_full() => return NextStep::GiveUp,
             _ if self.must_not_repeat() => return NextStep::GiveUp,
             (FailureKind::Slow, _) => {
                 return NextStep::Repeat { pause: Duration::ZERO, costs_token: false };

@@ -17,7 +17,7 @@ use crate::kernel::SMALL_MACHINE_ROOT;
 
 const NODES: [Host; 3] = [Host::SideNode(1), Host::SideNode(2), Host::SideNode(3)];
 const VALUE_BYTES: usize = 4_000;
-const VALUES_AT_ONCE: usize = 64;
+const VALUES_AT_ONCE: usize = 16;
 /// Twice as many as the nodes can hold.
 const VALUES_MAX: usize = 1_400;
 const MESSAGES_MAX: usize = 200;
@@ -91,8 +91,6 @@ async fn fill_with_messages(scene: Scene, directory: &Directory) -> Result<usize
                 );
                 return Ok(recipients);
             }
-            // The deadline can pass during an attempt.
-            Err(DirectoryError::Unavailable { .. }) => {}
             Err(error) => return Err(error.into()),
         }
     }
