@@ -207,7 +207,7 @@ impl CallMarks {
     fn forget_oldest(&mut self) {
         let Some(id) = self.by_age.pop_front() else { return };
         self.by_id.bucket_mut(id).remove(&id);
-        if self.by_age.len() < self.by_age.capacity() / 8 {
+        if self.by_age.len() <= self.by_age.capacity() / 8 {
             self.by_age.shrink_to(2 * self.by_age.len());
         }
     }
