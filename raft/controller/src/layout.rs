@@ -293,6 +293,21 @@ impl<'a> ReplicaLayout<'a> {
         }
     }
 
+    /// Finds the best move of a replica that gives its shard a further zone.
+    pub(crate) fn choose_new_zone(
+        &self,
+        shard: u32,
+        from: NodeId,
+        is_forced: bool,
+    ) -> Option<ReplicaMove> {
+        let gains_zone = |moved: &ReplicaMove| self.count_gained_zones(*moved) > 0;
+        let fit = self.choose_target(shard, from, false).ok().filter(gains_zone);
+        if fit.is_some() || !is_forced {
+            return fit;
+        }
+        self.find_best_move(shard, from, |node| node.is_sound).filter(gains_zone)
+    }
+
     /// Finds the best sound node that keeps its headroom with the replica of `from`. Unlike
     /// [`Self::choose_target`], it never accepts a node for being no fuller than the present ones.
     pub(crate) fn choose_target_with_headroom(

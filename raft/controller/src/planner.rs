@@ -278,9 +278,9 @@ impl RoundPlanner<'_> {
             .list_movable_shards(|shard| is_selected(shard) && self.layout.may_gain_zone(shard));
         self.layout.sort_heaviest_first(&mut shards);
         for shard in shards {
-            let find_move = |from| self.layout.choose_target(shard, from, self.is_forced).ok();
+            let find_move = |from| self.layout.choose_new_zone(shard, from, self.is_forced);
             let best = self.choose_best(self.list_sources(shard).into_iter().filter_map(find_move));
-            if let Some(moved) = best.filter(|it| self.layout.count_gained_zones(*it) > 0) {
+            if let Some(moved) = best {
                 self.add_move(moved);
             }
         }

@@ -141,7 +141,7 @@ fn explain_unused_room(
 }
 
 /// Names the nodes that would get further replicas, if they were sound and had room. Returns first those
-/// that have too few replicas, and then those that could only relieve a fuller node.
+/// that have too few replicas or would add a zone, and then those that could only relieve a fuller node.
 fn explain_unfit_targets(end: &PlacementView) -> (Vec<String>, Vec<String>) {
     let unfit = list_unfit_targets(end);
     if unfit.is_empty() {
@@ -151,8 +151,8 @@ fn explain_unfit_targets(end: &PlacementView) -> (Vec<String>, Vec<String>) {
         list_unfit_targets(&PlacementView { weighing: Weighing::ByCount, ..end.clone() });
     let mut obstacles = Vec::new();
     let mut forbidden_reliefs = Vec::new();
-    for (node, text) in unfit {
-        if unfit_by_count.contains_key(&node) {
+    for (node, UnfitTarget { text, adds_zone }) in unfit {
+        if adds_zone || unfit_by_count.contains_key(&node) {
             obstacles.push(text);
         } else {
             forbidden_reliefs.push(text);
@@ -161,7 +161,13 @@ fn explain_unfit_targets(end: &PlacementView) -> (Vec<String>, Vec<String>) {
     (obstacles, forbidden_reliefs)
 }
 
-fn list_unfit_targets(end: &PlacementView) -> BTreeMap<NodeId, String> {
+#[derive(Default)]
+struct UnfitTarget {
+    text: String,
+    adds_zone: bool,
+}
+
+fn list_unfit_targets(end: &PlacementView) -> BTreeMap<NodeId, UnfitTarget> {
     let mut ideal = end.clone();
     ideal.intent.is_rebalance_forced = true;
     for node in ideal.nodes.values_mut() {
@@ -173,14 +179,18 @@ fn list_unfit_targets(end: &PlacementView) -> BTreeMap<NodeId, String> {
         return BTreeMap::new();
     }
     let layout = ReplicaLayout::new(end);
-    let explain = |ReplicaMove { shard, to, .. }| {
-        let text = match end.fault(to) {
-            Some(fault) => format!("{}, so it cannot take its replicas", fault.describe(to)),
-            None => PlacementError::NoRoom(layout.find_shortage(shard, to)?).to_string(),
+    let mut targets = BTreeMap::<NodeId, UnfitTarget>::new();
+    for moved @ ReplicaMove { shard, to, .. } in blocked.into_iter().flatten() {
+        let text = match (end.fault(to), layout.find_shortage(shard, to)) {
+            (Some(fault), _) => format!("{}, so it cannot take its replicas", fault.describe(to)),
+            (None, Some(shortage)) => PlacementError::NoRoom(shortage).to_string(),
+            (None, None) => continue,
         };
-        Some((to, text))
-    };
-    blocked.into_iter().flatten().filter_map(explain).collect()
+        let target = targets.entry(to).or_default();
+        target.text = text;
+        target.adds_zone |= layout.count_gained_zones(moved) > 0;
+    }
+    targets
 }
 
 /// A failed node does not count, because an idle node may be its replacement.

@@ -3,6 +3,7 @@
 use switchboard_admin::view::find_problems;
 use switchboard_api::v1::{self, ItemStatus};
 use switchboard_harness::RespClient;
+use tonic::Code;
 
 use crate::{
     harness::{TestStore, config, device, message},
@@ -19,7 +20,11 @@ async fn send_batch(store: &TestStore, batch: u64, recipient: fn(u64) -> String)
     let items = numbers.map(|number| message("shop", &recipient(number), number, b"shipped"));
     let request = v1::EnqueueRequest { items: items.collect() };
     let mut mailboxes = store.mailboxes.clone();
-    let response = retry_unavailable(async || mailboxes.enqueue(request.clone()).await).await;
+    let enqueue = async || match mailboxes.enqueue(request.clone()).await {
+        Err(status) if status.code() == Code::ResourceExhausted => Ok(None),
+        answer => answer.map(Some),
+    };
+    let Some(response) = retry_unavailable(enqueue).await else { return false };
     let mut statuses = response.get_ref().results.iter().map(|result| result.status());
     statuses.all(|status| matches!(status, ItemStatus::Ok | ItemStatus::Duplicate))
 }
@@ -39,9 +44,14 @@ async fn equal_nodes_share_a_backlog_beside_one_tag_and_the_plan_has_the_room_of
             .await;
     }
     let value = "v".repeat(4_000);
-    let writes = (0..1_000).map(|key| format!("SET {{catalog}}:{key} {value}"));
-    let replies = RespClient::connect(first).await.pipeline(writes).await;
-    assert!(replies.iter().all(|reply| reply == "OK"));
+    let mut client = RespClient::connect(first).await;
+    for page in 0..10 {
+        wait_until("the values are stored", async || {
+            let writes = (0..100).map(|key| format!("SET {{catalog}}:{page}:{key} {value}"));
+            client.pipeline(writes).await.iter().all(|reply| reply == "OK")
+        })
+        .await;
+    }
 
     rebalance(first).await;
     let messages = BATCHES * BATCH_MESSAGES;

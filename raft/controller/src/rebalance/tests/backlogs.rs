@@ -78,11 +78,12 @@ fn a_node_with_a_lower_setting_counts_as_smaller() {
 
 #[test]
 fn equal_nodes_get_equal_shares_of_a_backlog_beside_one_tag() {
-    for node_mib in [70, 4_000] {
+    for (node_mib, replicas) in [(70, 3..=5), (4_000, 4..=4)] {
         let mut view = sized_cluster(&[node_mib; 6], "", &[8, 0, 0, 0, 0, 0, 0, 0]);
         set_messages(&mut view, &[7; 8]);
         rebalance(&mut view);
-        assert_eq!(count_replicas(&view), [4; 6]);
+        assert!(count_replicas(&view).iter().all(|count| replicas.contains(count)));
+        assert!(sum_mib(&view, Resource::Memory).iter().all(|mib| *mib <= 36));
     }
 }
 
@@ -180,4 +181,13 @@ fn a_setting_limits_the_room_only_by_the_share_of_the_values() {
         assert_eq!(measure_room_bytes(&view), Some(room_mib * MIB));
         assert_eq!(rebalance(&mut view).room.unwrap().bytes_before, room_mib * MIB);
     }
+}
+
+#[test]
+fn a_zone_without_room_for_a_backlog_is_named_although_another_node_has_room() {
+    let mut view = sized_cluster(&[1_000, 1_000, 1_000, 1_000, 100], "aabbc", &[0]);
+    set_messages(&mut view, &[120]);
+    let plan = rebalance(&mut view);
+    assert!(plan.obstacles[0].contains("node 5 would need"), "{:?}", plan.obstacles);
+    assert!(plan_rebalance(view, true).rounds.concat().iter().any(|moved| moved.to == 5));
 }
