@@ -56,14 +56,15 @@ use self::{
 };
 use crate::{
     budget::{BackgroundBudget, JobGuard, Urgency, is_job_urgent},
-    command::{HandOverCommand, Reply, Rules, ShardRange},
+    command::{Command, HandOverCommand, Reply, Rules, ShardRange},
     format::FormatFeature,
     fs::{Files, ReadOnlyFiles},
     limits::{REPLAY_READ_BYTES, TRIM_RECORDS_MAX},
     log::{EntryPayload, GroupId, GroupState, Log, LogId, META_GROUP},
     planted,
     state::{
-        ApplyError, GroupHeader, HandOver, MetaState, ReplicatedState, ShardStats, StateSnapshot,
+        ApplyError, GroupHeader, HandOver, MemoryLevels, MetaState, ReplicatedState, ShardStats,
+        StateMemory, StateSnapshot,
     },
     storage::{
         body_files::{self, BodyFileUsage, BodyFiles},
@@ -218,7 +219,7 @@ impl Shard {
         self.state.load().calendar()
     }
 
-    /// Whether [`Command::Init`](crate::command::Command::Init) has been applied.
+    /// Whether [`Command::Init`] has been applied.
     #[must_use]
     pub fn is_initialized(&self) -> bool {
         self.state().header().is_initialized
@@ -230,7 +231,7 @@ impl Shard {
         self.state().rules()
     }
 
-    /// The shard's active format, raised by [`Command::RaiseFormat`](crate::command::Command).
+    /// The shard's active format, raised by [`Command::RaiseFormat`].
     #[must_use]
     pub fn format(&self) -> u32 {
         self.state.load().format()
@@ -252,6 +253,19 @@ impl Shard {
     #[must_use]
     pub fn stats(&self) -> ShardStats {
         self.state().stats()
+    }
+
+    /// The memory of the state, by kind of data. Visits no record.
+    #[must_use]
+    pub fn memory(&self) -> StateMemory {
+        self.state.load().memory()
+    }
+
+    /// Whether a command may enter the log while the memory is at these levels.
+    #[must_use]
+    #[inline]
+    pub fn admits(&self, command: &Command, levels: MemoryLevels) -> bool {
+        levels.is_ample() || self.state.load().admits(command, levels)
     }
 
     /// Messages that expired before they were acknowledged, as counted by this process. Receipts

@@ -15,6 +15,8 @@ pub(crate) mod forwarding;
 pub(crate) mod holding;
 pub(crate) mod leaders;
 
+pub(crate) mod memory_alarm;
+pub(crate) mod memory_allowance;
 pub(crate) mod memory_shares;
 pub(crate) mod memory_watch;
 pub(crate) mod peers;

@@ -47,7 +47,6 @@ pub use self::{
         forwarding::{Forwarder, HoldRule, PendingAnswer, RpcTable},
         holding::{AttemptVerdict, CallHolder, Destination, LeaderCall, PendingOutcomes, Reach},
         leaders::Leaders,
-        memory_watch::estimate_memory,
         peers::{
             PeerNodes,
             claims::AddressClaim,

@@ -147,7 +147,12 @@ impl NodeValues {
 impl NodeValues {
     /// The memory that the values of all shards together may take, if the shards are equally large.
     pub fn memory_bytes_max(&self) -> u64 {
-        self.memory.allowance().shares.total_bytes_max
+        self.replicas.memory_shares().total_bytes_max
+    }
+
+    /// Like [`Self::memory_bytes_max`], for all that is stored.
+    pub fn state_memory_bytes_max(&self) -> u64 {
+        self.replicas.memory_shares().total_state_bytes_max
     }
 
     /// The memory that the values of the replicas on this node may take.
@@ -174,9 +179,9 @@ impl NodeValues {
         self.memory.count_refusals(count);
     }
 
-    /// Whether writes are refused for lack of memory, or lately were.
+    /// Whether new data is refused for lack of memory.
     pub fn refuses_for_memory(&self) -> bool {
-        self.memory.refuses_writes()
+        self.memory.watch().refuses_data()
     }
 
     pub fn client_budget(&self) -> &ClientBudget {
@@ -186,7 +191,7 @@ impl NodeValues {
     /// The names and texts of the alarms about memory.
     pub fn memory_alarms(&self) -> impl Iterator<Item = (&'static str, String)> {
         let of_clients = self.client_budget().pressure().explain_alarm();
-        self.memory.alarms().chain(of_clients.map(|text| (alarm::CLIENT_MEMORY, text)))
+        self.memory.watch().alarms().chain(of_clients.map(|text| (alarm::CLIENT_MEMORY, text)))
     }
 }
 

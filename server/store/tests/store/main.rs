@@ -2,6 +2,7 @@
 
 #![expect(clippy::result_large_err, reason = "a test starts few stores")]
 
+mod backlog_plans;
 mod backup;
 mod cell_accidents;
 mod cells;
@@ -14,6 +15,7 @@ mod disk_reads;
 mod enqueue;
 mod fetch;
 mod format_rise;
+mod full_memory;
 mod gateway_events;
 mod gateways;
 mod harness;
@@ -28,6 +30,7 @@ mod limits;
 mod load;
 mod look_ups;
 mod many_watches;
+mod mark_budget;
 mod memory;
 #[path = "../../../../fuzz/harness/shared/panicking_metric.rs"]
 mod panicking_metric;
