@@ -73,8 +73,11 @@ pub const HOLD_PAUSE_MAX: Duration = Duration::from_millis(50);
 
 /// Bytes of keys and values up to which the writes of several clients share a batch.
 pub const VALUE_BATCH_BYTES_MAX: usize = 512 << 10;
-/// The values of a node raise an alarm from this part of their memory limit on.
+/// Values raise an alarm from this part of their configured limit on.
 pub(crate) const VALUE_MEMORY_ALARM_PERCENT: u64 = 90;
+/// All data of a node raises an alarm from this part of its limit on. A backlog grows fast, and at the
+/// limit it stops new sessions too.
+pub(crate) const STATE_MEMORY_ALARM_PERCENT: u64 = 75;
 /// Maximum total length of the values in one response. The rest of its limit is for keys.
 pub const VALUE_RESPONSE_BYTES: usize = limits::RESPONSE_BYTES_MAX / 2;
 /// A page of a scan ends with the key that brings its keys above this length.

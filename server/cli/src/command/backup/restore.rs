@@ -317,8 +317,8 @@ impl BackupRestoreArgs {
 fn warn_of_single_node(node_id: u64, contents: &BackupContents) {
     let size = contents.sum_sizes(contents.sizes.keys().copied());
     eprintln!(
-        "warning: node {node_id} gets all shards. They need about {} of memory, of which {} count \
-         against its limit for values. `--peers … --out DIR` divides them among several nodes",
+        "warning: node {node_id} gets all shards. They need about {} of memory, of which {} are \
+         values. `--peers … --out DIR` divides them among several nodes",
         format_bytes(size.memory_bytes),
         format_bytes(size.value_bytes)
     );
