@@ -9,8 +9,7 @@ use crate::{
     limits::REPLICAS_PER_SHARD,
     meta_voters::choose_first_voters,
     planner::plan_rounds,
-    scale::Weighing,
-    view::{PlacementView, ResourceBytes},
+    view::{PlacementView, ResourceBytes, Weighing},
 };
 
 pub struct FirstPlacement {

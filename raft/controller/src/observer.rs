@@ -9,8 +9,7 @@ use tokio::time::Instant;
 use crate::{
     host::NodeReport,
     planted_bugs,
-    scale::Weighing,
-    view::{NodeFault, PlacementNode, PlacementShard, PlacementView, ResourceBytes},
+    view::{NodeFault, PlacementNode, PlacementShard, PlacementView, ResourceBytes, Weighing},
 };
 
 /// A full node that has given up a replica gets this time to delete it, before it gives up the next.

@@ -15,8 +15,8 @@ use crate::{
     list_ids,
     planner::{plan_round, plan_rounds},
     room::{Bottleneck, CLEAR_GAIN_FACTOR, MemoryRoom, measure_disk_room, measure_room},
-    scale::{EQUAL_NODES_FACTOR, LoadScale, Weighing},
-    view::{PlacementView, Resource},
+    scale::{EQUAL_NODES_FACTOR, LoadScale},
+    view::{PlacementView, Resource, Weighing},
 };
 
 /// Splits are tried up to this many shards for each node,

@@ -13,24 +13,13 @@ use switchboard_raft::{NodeId, NodeMemoryLimit};
 
 use crate::{
     limits::{FAR_FULLNESS, NEAR_FULLNESS},
-    view::{PlacementShard, PlacementView, Resource, ResourceBytes},
+    view::{PlacementShard, PlacementView, Resource, ResourceBytes, Weighing},
 };
 
 /// Nodes are equal if the largest limit is at most this multiple of the smallest.
 pub(crate) const EQUAL_NODES_FACTOR: f64 = 1.05;
 /// Shards are similar if the largest is at most this multiple of the smallest.
 const SIMILAR_SHARDS_FACTOR: f64 = 1.25;
-
-/// What a plan knows of sizes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Weighing {
-    #[default]
-    AsReported,
-    /// Only replicas count. Such a plan shows which nodes have too few.
-    ByCount,
-    /// As if the memory were almost full. Such a plan shows the most room that the nodes can give.
-    ForMemory,
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LoadKind {

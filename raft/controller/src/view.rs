@@ -8,11 +8,21 @@ use switchboard_raft::{NodeId, NodeMemoryLimit};
 use crate::{
     limits::{BRIEF_FAULT_MAX, COUNTED_SHARD_BYTES_MIN, REPLICAS_PER_SHARD},
     planted_bugs,
-    scale::Weighing,
 };
 
 /// If several nodes are silent, and more than one in this many, none of them is replaced.
 const SILENT_NODES_DIVISOR: usize = 3;
+
+/// What a plan knows of sizes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Weighing {
+    #[default]
+    AsReported,
+    /// Only replicas count. Such a plan shows which nodes have too few.
+    ByCount,
+    /// As if the memory were almost full. Such a plan shows the most room that the nodes can give.
+    ForMemory,
+}
 
 /// Why the cluster cannot rely on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

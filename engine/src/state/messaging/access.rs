@@ -30,7 +30,7 @@ use bytes::Bytes;
 use siphasher::sip::SipHasher13;
 use xxhash_rust::xxh3::xxh3_64;
 
-use self::memory::{AccessBytes, debt_bytes, recipient_bytes, report_bytes};
+use self::memory::{AccessBytes, recipient_bytes, report_bytes};
 use super::user_map::UserMap;
 use crate::{
     command::{AccessCommand, AccessMark, BudgetCharge, CommandStatus, ShardRange},
@@ -39,7 +39,10 @@ use crate::{
         USER_REPORT_BYTES_MAX, USER_REPORTS_MAX,
     },
     redacted::redacted_debug,
-    state::ApplyContext,
+    state::{
+        ApplyContext,
+        memory::{allocation_bytes, tree_entry_bytes},
+    },
 };
 
 pub use list::{AccessMarks, AccessStatus, SenderAccess};
@@ -345,6 +348,15 @@ impl AccessTable {
     pub(crate) fn report_count(&self) -> usize {
         self.reports.len()
     }
+}
+
+/// The entry of `user` in a map of a bucket, without what its value points to.
+fn entry_bytes<T>(user: &[u8]) -> u64 {
+    tree_entry_bytes::<(Box<[u8]>, T)>() + allocation_bytes(user.len())
+}
+
+fn debt_bytes(user: &[u8]) -> u64 {
+    entry_bytes::<[u64; BUDGETS]>(user)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::{ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 
-use super::{AccessTable, ByUser, memory::debt_bytes};
+use super::{AccessTable, ByUser, debt_bytes};
 use crate::{
     command::{AccessChange, AccessMark, AccessPolicy, CommandStatus},
     limits::BUDGETS,

@@ -1,7 +1,6 @@
 //! Counts the memory of the access table. Each change adjusts the count by the records that it touches.
 
 use std::{
-    collections::BTreeMap,
     ops::{AddAssign, SubAssign},
     sync::Arc,
 };
@@ -9,17 +8,13 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    AccessBucket, AccessTable, RecipientSet, StoredReport, list::AccessList, shares::SenderLedger,
+    AccessBucket, AccessTable, RecipientSet, StoredReport, debt_bytes, entry_bytes,
+    list::AccessList, shares::ledger_bytes,
 };
-use crate::{
-    limits::BUDGETS,
-    state::{
-        StateMemory,
-        memory::{allocation_bytes, tree_bytes, tree_entry_bytes},
-    },
+use crate::state::{
+    StateMemory,
+    memory::{allocation_bytes, tree_entry_bytes},
 };
-
-type UserLedgers = BTreeMap<(u16, u8), SenderLedger>;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct AccessBytes {
@@ -42,11 +37,6 @@ impl SubAssign for AccessBytes {
     }
 }
 
-/// The entry of `user` in a map of a bucket, without what its value points to.
-fn entry_bytes<T>(user: &[u8]) -> u64 {
-    tree_entry_bytes::<(Box<[u8]>, T)>() + allocation_bytes(user.len())
-}
-
 fn list_bytes(user: &[u8], list: &AccessList) -> u64 {
     entry_bytes::<Arc<AccessList>>(user) + list.memory_bytes()
 }
@@ -55,20 +45,6 @@ fn list_bytes(user: &[u8], list: &AccessList) -> u64 {
 pub(super) fn recipient_bytes(user: &[u8], recipients: &RecipientSet) -> u64 {
     let capacity = recipients.0.len().next_power_of_two();
     entry_bytes::<RecipientSet>(user) + allocation_bytes(capacity * size_of::<u32>())
-}
-
-pub(super) fn debt_bytes(user: &[u8]) -> u64 {
-    entry_bytes::<[u64; BUDGETS]>(user)
-}
-
-/// A user without ledgers has no entry.
-pub(super) fn ledger_bytes(user: &[u8], ledgers: &UserLedgers) -> u64 {
-    if ledgers.is_empty() {
-        return 0;
-    }
-    entry_bytes::<UserLedgers>(user)
-        + tree_bytes::<((u16, u8), SenderLedger)>(ledgers.len())
-        + ledgers.values().map(SenderLedger::memory_bytes).sum::<u64>()
 }
 
 pub(super) fn report_bytes(reporter: &[u8], report: &StoredReport) -> u64 {

@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::RwLock;
 
-use super::{AccessTable, hash_other_user, memory::ledger_bytes};
+use super::{AccessTable, entry_bytes, hash_other_user};
 use crate::{
     command::{Enqueue, MessageKind},
     state::{
@@ -238,4 +238,14 @@ pub(in crate::state) fn reserve_share(
     let added_bytes = ledger_bytes(user, ledgers);
     table.bytes.ledgers = table.bytes.ledgers + added_bytes - freed_bytes;
     reserved
+}
+
+/// A user without ledgers has no entry.
+pub(super) fn ledger_bytes(user: &[u8], ledgers: &BTreeMap<(u16, u8), SenderLedger>) -> u64 {
+    if ledgers.is_empty() {
+        return 0;
+    }
+    entry_bytes::<BTreeMap<(u16, u8), SenderLedger>>(user)
+        + tree_bytes::<((u16, u8), SenderLedger)>(ledgers.len())
+        + ledgers.values().map(SenderLedger::memory_bytes).sum::<u64>()
 }
