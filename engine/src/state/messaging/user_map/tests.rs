@@ -7,7 +7,7 @@ mod several_devices;
 mod shared_bodies;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
 
@@ -267,9 +267,13 @@ fn assert_equals_model(map: &UserMap, model: &UsersByName) {
     for (name, user) in model {
         assert_eq!(describe(&users[name]), describe(user));
         assert_eq!(sessions_without_lock(map, name), Some(expected_sessions(user)));
+        let mut seqs = BTreeSet::new();
         for device in &user.devices {
             totals.sessions += u64::from(device.session.is_some());
             totals.mailboxes = totals.mailboxes.plus(device.mailbox.usage());
+            for copy in device.mailbox.iter().filter(|message| !seqs.insert(message.seq())) {
+                totals.repeated = totals.repeated.plus(MailboxUsage::of_message(copy));
+            }
         }
     }
     assert_eq!(map.totals(), totals);
