@@ -3,7 +3,7 @@
 
 use switchboard_engine::internal::{MachineMemory, limits::VALUE_MEMORY_BYTES_MAX};
 
-/// What limits the state of one node.
+/// The memory limits of one node: one for its values, and one for all that it stores.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeMemoryLimit {

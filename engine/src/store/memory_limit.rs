@@ -28,7 +28,7 @@ pub(super) struct StoreMemoryLimit {
     value_bytes_max: AtomicU64,
     /// True if every command is admitted.
     is_ample: AtomicBool,
-    /// The lock is held while the two fields above change.
+    /// `value_bytes_max` and `is_ample` change only under this lock.
     known: Mutex<KnownMemory>,
 }
 

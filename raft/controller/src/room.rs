@@ -125,7 +125,7 @@ fn list_holdings(view: &PlacementView) -> BTreeMap<NodeId, NodeHolding> {
     holdings
 }
 
-/// Returns `bytes × whole / part`, which is unlimited if `part` is 0.
+/// Returns `bytes × whole / part`, or `u64::MAX` if that overflows or `part` is 0.
 fn scale_bytes(bytes: u64, whole: u64, part: u64) -> u64 {
     let scaled = (u128::from(bytes) * u128::from(whole)).checked_div(part.into());
     scaled.and_then(|it| u64::try_from(it).ok()).unwrap_or(u64::MAX)

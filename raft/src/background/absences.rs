@@ -31,7 +31,8 @@ use crate::health::HealthView;
 
 /// No log is kept for a replica that has not advanced for this long.
 const ABSENCE_MAX: Duration = Duration::from_secs(60 * 60);
-/// The entries that a node keeps for others. Each takes up to 40 bytes of memory in the log's index.
+/// A node keeps at most this many log entries for absent replicas. Each entry takes up to 40 bytes
+/// of memory in the log's index.
 const KEPT_ENTRIES_MAX: u64 = 1 << 20;
 /// The shortest time between two samples. A replica has synced what it reported that long before.
 const SAMPLE_PAUSE_MIN: Duration = Duration::from_millis(400);

@@ -28,9 +28,9 @@ use crate::{
 /// The tags of the encoded parts.
 const COMPLETE_FROM: u8 = 1;
 const LOGINS: u8 = 2;
-/// A full bucket grows by this part of its length.
+/// A full bucket grows by its length divided by this number.
 const GROWTH_DIVISOR: usize = 8;
-/// A word, and its share of the spare room.
+/// The 8 bytes of a login, and its share of the bucket's unused capacity.
 const LOGIN_MEMORY_BYTES: u64 = 9;
 
 #[derive(Clone, Copy, Debug)]

@@ -68,9 +68,9 @@ pub(crate) struct SnapshotRoom(Mutex<RoomState>);
 
 #[derive(Default)]
 struct RoomState {
-    /// The bytes that the newest snapshot of each group has yet to write.
+    /// For each group, the disk space that its incoming snapshot still needs, in bytes.
     reservations: BTreeMap<GroupId, Weak<AtomicU64>>,
-    /// Each with the time of the last attempt.
+    /// For each group, what stops its snapshot, and when the last attempt was made.
     problems: BTreeMap<GroupId, (SnapshotProblem, Instant)>,
 }
 

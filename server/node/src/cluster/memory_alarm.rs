@@ -21,7 +21,7 @@ type BytesByKind = [(&'static str, u64); KIND_COUNT];
 pub(super) enum MemoryRefusal {
     /// The configured limit for values.
     Values,
-    /// The limit for all that is stored, on the fullest node of a shard.
+    /// A node that holds the shard has reached its limit for all that is stored.
     State,
     /// The budget for the marks of calls.
     Marks,

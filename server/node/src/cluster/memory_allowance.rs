@@ -1,7 +1,7 @@
 //! Keeps the shares of the memory up to date, for the writes that this node admits.
 //!
-//! While memory is ample, the shares last until the next sample. Near a limit, a write first renews shares
-//! that are older than a moment.
+//! While memory is ample, the shares are computed only when the memory is sampled. Near a limit, a
+//! write computes them again unless they are very recent.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

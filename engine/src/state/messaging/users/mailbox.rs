@@ -185,7 +185,7 @@ impl Mailbox {
         self.run_from(seq)?.first()
     }
 
-    /// The message with this seq, and those that follow it in memory.
+    /// The message with this seq, and the later messages of the same run. `None` if the seq is absent.
     pub(crate) fn run_from(&self, seq: u64) -> Option<&[QueuedMessage]> {
         let run = self.run_at(seq);
         run.get(run.binary_search_by_key(&seq, QueuedMessage::seq).ok()?..)
