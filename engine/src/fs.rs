@@ -229,21 +229,11 @@ pub fn read_whole(files: &dyn Files, path: &Path, bytes_max: usize) -> io::Resul
 }
 
 /// Writes the next part of a large file, and syncs it after each piece of the thread's job.
-pub fn write_paced(file: &dyn FileHandle, bytes: &[u8], offset: u64) -> io::Result<()> {
-    write_paced_with_retries(file, bytes, offset, &|_| false)
-}
-
-/// Like [`write_paced`]. Only writes are repeated, because a failed sync may have lost earlier data.
-pub(crate) fn write_paced_with_retries(
-    file: &dyn FileHandle,
-    mut bytes: &[u8],
-    mut offset: u64,
-    should_retry: RetryRule<'_>,
-) -> io::Result<()> {
+pub fn write_paced(file: &dyn FileHandle, mut bytes: &[u8], mut offset: u64) -> io::Result<()> {
     while !bytes.is_empty() {
         let piece_end = (offset + 1).next_multiple_of(disk_piece_bytes());
         let (part, rest) = bytes.split_at(bytes.len().min((piece_end - offset) as usize));
-        retry(should_retry, || file.write_at(part, offset))?;
+        file.write_at(part, offset)?;
         offset += part.len() as u64;
         bytes = rest;
         if offset == piece_end {

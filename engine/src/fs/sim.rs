@@ -92,6 +92,13 @@ impl SimFiles {
         self.disk.lock().fail_sync_at = Some(operation);
     }
 
+    /// Like [`SimFiles::fail_sync_at`], for lack of space. NFS and thin volumes report it only then.
+    pub fn lack_space_at_sync(&self, operation: u64) {
+        let mut disk = self.disk.lock();
+        disk.fail_sync_at = Some(operation);
+        disk.fails_for_space = true;
+    }
+
     /// Fails the first write at or after the operation with this number.
     pub fn fail_write_at(&self, operation: u64) {
         self.disk.lock().fail_write_at = Some(operation);

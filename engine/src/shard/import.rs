@@ -180,7 +180,7 @@ impl Shard {
     pub fn begin_import(&self, input: &mut dyn Read) -> Result<PendingImport<'_>, ImportError> {
         let guard = self.lock_checkpoints();
         self.check_not_being_removed()?;
-        let state = self.read_state_and_bodies(self.group, input, &|_| false, || ());
+        let state = self.read_state_and_bodies(self.group, input, None, || ());
         let state = state.inspect_err(|_| self.remove_failed_checkpoint())?;
         Ok(PendingImport { shard: self, state: Arc::new(state), _excludes_checkpoints: guard })
     }
@@ -188,8 +188,8 @@ impl Shard {
     /// Like [`Self::import`], but frees the present state first, so that the shard is never in memory
     /// twice. Meanwhile the shard has applied nothing, and its [range](Self::range) is empty.
     ///
-    /// `should_retry` is asked after a failed write. So an input that can be read only once outlasts
-    /// a full disk.
+    /// `should_retry` is asked after a failed write or sync. So an input that can be read only once
+    /// outlasts a full disk.
     ///
     /// # Errors
     /// See [`ImportError`]. After an error the shard may stay empty until another import succeeds, or
@@ -208,7 +208,7 @@ impl Shard {
             header.range = ShardRange::NONE;
             self.swap_state(Arc::new(ReplicatedState::new(header)));
         };
-        let state = self.read_state_and_bodies(self.group, input, should_retry, free_state);
+        let state = self.read_state_and_bodies(self.group, input, Some(should_retry), free_state);
         let imported = state.map(Arc::new).and_then(|state| {
             retry(should_retry, || {
                 self.replace_state(&state).inspect_err(|_| self.remove_failed_state_files())
@@ -318,12 +318,11 @@ impl Shard {
         prepare: impl FnOnce(&ReplicatedState) -> Result<(), ImportError>,
     ) -> Result<(), ImportError> {
         let _job = self.begin_job(Urgency::Normal);
-        let imported =
-            self.read_state_and_bodies(exporter, input, &|_| false, || ()).and_then(|state| {
-                prepare(&state)?;
-                let _guard = self.apply_lock.lock();
-                self.replace_state(&Arc::new(state))
-            });
+        let imported = self.read_state_and_bodies(exporter, input, None, || ()).and_then(|state| {
+            prepare(&state)?;
+            let _guard = self.apply_lock.lock();
+            self.replace_state(&Arc::new(state))
+        });
         imported.inspect_err(|_| self.remove_failed_checkpoint())
     }
 
@@ -333,7 +332,7 @@ impl Shard {
         &self,
         exporter: GroupId,
         input: &mut dyn Read,
-        should_retry: RetryRule<'_>,
+        should_retry: Option<RetryRule<'_>>,
         on_accepted: impl FnOnce(),
     ) -> Result<ReplicatedState, ImportError> {
         // The writer needs the format of the export, which is known only after its header is read.

@@ -266,9 +266,14 @@ impl PartialSnapshot {
         self.file
     }
 
-    /// Like [`Self::finish`], and blocks until a streamed import has loaded all bytes.
+    /// Like [`Self::finish`], and blocks until all bytes are on the disk or loaded.
     #[doc(hidden)]
     pub fn finish_loading(self) -> io::Result<SnapshotFile> {
+        // Some disks report a lack of space only at a sync, and drop the bytes. The import would miss
+        // them after it has freed the replica's state.
+        if let SnapshotSink::File(writer) = &self.sink {
+            writer.sync()?;
+        }
         let file = self.finish();
         file.read_meta().map(|_| file)
     }

@@ -35,6 +35,8 @@ pub(super) struct SimDisk {
     pub(super) crash_at: Option<u64>,
     pub(super) fail_sync_at: Option<u64>,
     pub(super) fail_write_at: Option<u64>,
+    /// True if the next failure of `fail_sync_at` or `fail_write_at` is a lack of space.
+    pub(super) fails_for_space: bool,
     pub(super) capacity: Option<u64>,
     pub(super) lacks_space_once: bool,
     pub(super) refuses_direct_writes: bool,
@@ -63,6 +65,7 @@ impl SimDisk {
             crash_at: None,
             fail_sync_at: None,
             fail_write_at: None,
+            fails_for_space: false,
             capacity: None,
             lacks_space_once: false,
             refuses_direct_writes: false,
@@ -104,6 +107,9 @@ impl SimDisk {
         };
         if fail_at.is_some_and(|at| at <= self.operations) {
             *fail_at = None;
+            if std::mem::take(&mut self.fails_for_space) {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
             return Err(io::Error::other("simulated input/output error"));
         }
         Ok(())
@@ -241,6 +247,7 @@ impl SimDisk {
         self.crash_at = None;
         self.fail_sync_at = None;
         self.fail_write_at = None;
+        self.fails_for_space = false;
     }
 
     pub(super) fn flip(&mut self, path: &Path, offset: u64, mask: u8) {

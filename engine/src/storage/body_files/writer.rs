@@ -10,7 +10,7 @@ use super::{
     format::{self, BodyFileVersion, RECORD_HEAD_BYTES},
 };
 use crate::{
-    fs::{FileHandle, RetryRule, retry, write_paced_with_retries},
+    fs::{FileHandle, RetryRule, retry, write_paced},
     limits::{BODY_FILE_BYTES_MAX, DAY_MS, FILE_WRITE_BYTES},
     planted,
     state::MessageLocation,
@@ -24,7 +24,7 @@ pub(crate) struct BodyFileWriter<'a> {
     open_by_day: BTreeMap<u32, OpenBodyFile>,
     /// Files that have reached their maximum size.
     full: Vec<OpenBodyFile>,
-    should_retry: RetryRule<'a>,
+    should_retry: Option<RetryRule<'a>>,
 }
 
 struct OpenBodyFile {
@@ -45,12 +45,12 @@ impl<'a> BodyFileWriter<'a> {
             version,
             open_by_day: BTreeMap::new(),
             full: Vec::new(),
-            should_retry: &|_| false,
+            should_retry: None,
         }
     }
 
     /// For a caller that cannot begin again, because it reads its records only once.
-    pub(crate) fn with_retries(self, should_retry: RetryRule<'a>) -> Self {
+    pub(crate) fn with_retries(self, should_retry: Option<RetryRule<'a>>) -> Self {
         Self { should_retry, ..self }
     }
 
@@ -64,7 +64,7 @@ impl<'a> BodyFileWriter<'a> {
         let day = u32::try_from(expires_at_ms / DAY_MS).unwrap_or(u32::MAX);
         let mut file = match self.open_by_day.remove(&day) {
             Some(file) => file,
-            None => retry(self.should_retry, || {
+            None => retry(self.should_retry.unwrap_or(&|_| false), || {
                 OpenBodyFile::create(self.body_files, self.version, day)
             })?,
         };
@@ -95,7 +95,8 @@ impl<'a> BodyFileWriter<'a> {
             written.push(file);
         }
         for file in &written {
-            if planted::BODY_FILES_NOT_SYNCED.is_planted() {
+            // With retries, each flush has synced its bytes.
+            if self.should_retry.is_some() || planted::BODY_FILES_NOT_SYNCED.is_planted() {
                 continue;
             }
             file.file.sync_data().map_err(BodyError::io("sync", &file.path))?;
@@ -103,7 +104,7 @@ impl<'a> BodyFileWriter<'a> {
         if written.is_empty() {
             return Ok(());
         }
-        retry(self.should_retry, || self.body_files.sync_dir())
+        retry(self.should_retry.unwrap_or(&|_| false), || self.body_files.sync_dir())
     }
 }
 
@@ -135,7 +136,7 @@ impl OpenBodyFile {
     }
 
     /// Writes the rest of the file, and frees its buffer.
-    fn finish(&mut self, should_retry: RetryRule<'_>) -> Result<(), BodyError> {
+    fn finish(&mut self, should_retry: Option<RetryRule<'_>>) -> Result<(), BodyError> {
         if let Some(blocks) = self.blocks.take() {
             blocks.finish(&mut self.buffer);
         }
@@ -144,10 +145,18 @@ impl OpenBodyFile {
         Ok(())
     }
 
-    fn flush(&mut self, should_retry: RetryRule<'_>) -> Result<(), BodyError> {
+    fn flush(&mut self, should_retry: Option<RetryRule<'_>>) -> Result<(), BodyError> {
         let bytes = self.buffer.split();
-        let written =
-            write_paced_with_retries(&*self.file, &bytes, self.written_bytes, should_retry);
+        let write = || write_paced(&*self.file, &bytes, self.written_bytes);
+        let written = match should_retry {
+            // A failed sync may lose all that was written since the last one, and a second sync would
+            // not notice. So the bytes are kept until they are durable, and are written again.
+            Some(should_retry) => retry(should_retry, || {
+                write()?;
+                self.file.sync_data()
+            }),
+            None => write(),
+        };
         written.map_err(BodyError::io("write", &self.path))?;
         self.written_bytes = self.written_bytes.saturating_add(bytes.len() as u64);
         Ok(())

@@ -118,6 +118,13 @@ pub(super) struct PieceWriter {
     piece: FileStream,
 }
 
+impl PieceWriter {
+    /// Syncs the last piece. The others were synced with their last byte.
+    pub(super) fn sync(&self) -> io::Result<()> {
+        self.piece.handle.sync_data()
+    }
+}
+
 impl Write for PieceWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let TemporaryFile { folder, pieces, progress } = &*self.file;

@@ -40,7 +40,7 @@ pub enum SnapshotObstacle {
         /// How much more of its disk has to be free.
         lacking_bytes: u64,
     },
-    /// This node had room at first, but a write has met a full disk or a quota.
+    /// This node had room at first, but a write or a sync has met a full disk or a quota.
     FailedWrite,
     /// This node sends the snapshot, and gets no further.
     Stall {

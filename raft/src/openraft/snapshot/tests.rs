@@ -130,6 +130,16 @@ async fn the_import_of_a_received_file_outlasts_a_lack_of_descriptors() {
     assert_eq!(target.shard.import_count(), 1);
 }
 
+#[tokio::test]
+async fn a_received_file_whose_last_sync_finds_the_disk_full_is_refused_before_its_import() {
+    let disk = SimFiles::new(1);
+    let target = TestReplica::empty_on(Arc::new(disk.clone())).fill();
+    let partial = target.receive(&target.export().await).unwrap();
+    disk.lack_space_at_sync(0);
+    assert_eq!(partial.finish_loading().unwrap_err().kind(), std::io::ErrorKind::StorageFull);
+    assert_eq!(target.count_files(), 0);
+}
+
 #[test]
 fn a_file_of_several_pieces_is_read_from_any_offset() {
     let mut replica = TestReplica::empty();
