@@ -23,7 +23,7 @@
 pub(super) mod access;
 pub(super) mod dedup;
 pub(super) mod device_keys;
-mod device_rules;
+pub(super) mod device_rules;
 pub(super) mod history;
 pub(super) mod logins;
 pub(super) mod mailboxes;

@@ -4,10 +4,15 @@
 //! |---|---|---|
 //! | `Marked` | yes | yes |
 //! | a marked ack of seqs below its position | from format 11 on no, because no later message gets such a seq | yes |
+//! | such an ack without an epoch, if its device can inherit one of its seqs again | yes | yes |
 //! | a claim | no, so an ordinary login stores nothing more | yes |
 //! | `CancelClaim` | that of its claim | no |
 
-use super::{ApplyContext, ReplicatedState, marks::Mark};
+use super::{
+    ApplyContext, ReplicatedState,
+    marks::Mark,
+    messaging::device_rules::{has_named_message, may_inherit_again},
+};
 use crate::{
     command::{
         ALL_DEVICES, Ack, CancelClaim, Claim, ClaimReply, Command, CommandStatus, DeviceId, MarkId,
@@ -48,7 +53,7 @@ impl ReplicatedState {
             Command::Marked(marked) if has_mark(marked.id) => MarkNeed::Repeat,
             Command::Marked(marked) => {
                 let next_position = self.header.read().last_position().saturating_add(1);
-                if !leaves_mark(marked, next_position, self.format()) {
+                if !self.leaves_mark(marked, next_position, self.format()) {
                     MarkNeed::None
                 } else if marked.answer.is_none() && self.drains_messages(&marked.command) {
                     MarkNeed::ForDrain
@@ -83,10 +88,21 @@ impl ReplicatedState {
             if device.is_ended_tab() || (ack.epoch != 0 && !has_epoch) {
                 return false;
             }
-            let mailbox = device.mailbox();
-            mailbox.iter().next().is_some_and(|oldest| oldest.seq() <= ack.up_to_seq)
-                || ack.seqs.iter().any(|seq| mailbox.get(*seq).is_some())
+            has_named_message(device.mailbox(), ack)
         })
+    }
+
+    /// False for a command whose later attempts can remove no message that its device gets after this one.
+    /// Ask before the command runs.
+    fn leaves_mark(&self, marked: &MarkedCommand, position: u64, format: u32) -> bool {
+        let Command::Ack(ack) = &*marked.command else { return true };
+        let has_only_earlier_seqs =
+            ack.up_to_seq < position && ack.seqs.iter().all(|seq| *seq < position);
+        if !has_only_earlier_seqs || marked.answer.is_some() || format < FORMAT_LASTING_MARKS {
+            return true;
+        }
+        // A device inherits at a claim, whose new epoch fences an ack that has one.
+        ack.epoch == 0 && self.users.read(&ack.device.user, |user| may_inherit_again(user, ack))
     }
 
     /// `run` applies the command inside `marked`.
@@ -104,6 +120,7 @@ impl ReplicatedState {
         if let Some(mark) = self.find_mark(marked.id) {
             return Reply::Repeat(Box::new(self.rebuild_reply(command, mark)));
         }
+        let leaves_mark = self.leaves_mark(marked, context.position.get(), context.format.into());
         let reply = if let Some(status) = marked.answer {
             command.build_refusal(status)
         } else if let Some(first) = command.claim().and_then(|it| self.answer_repeated_claim(it)) {
@@ -115,7 +132,7 @@ impl ReplicatedState {
         // After these two the caller tries again, and that attempt must run.
         let is_final =
             !matches!(reply.status(), CommandStatus::Overloaded | CommandStatus::Unavailable);
-        if is_final && leaves_mark(marked, context.position.get(), context.format.into()) {
+        if is_final && leaves_mark {
             let mut numbers = numbers_of(&reply);
             if command.claim().is_some() {
                 numbers[0] = marked.called_at_ms;
@@ -255,14 +272,6 @@ impl ReplicatedState {
         }
         reply
     }
-}
-
-/// False for a command whose later attempts can remove no message that is sent after this one.
-fn leaves_mark(marked: &MarkedCommand, position: u64, format: u32) -> bool {
-    let Command::Ack(ack) = &*marked.command else { return true };
-    let has_only_earlier_seqs =
-        ack.up_to_seq < position && ack.seqs.iter().all(|seq| *seq < position);
-    !has_only_earlier_seqs || marked.answer.is_some() || format < FORMAT_LASTING_MARKS
 }
 
 /// What a mark keeps of a reply, besides its status.

@@ -21,7 +21,7 @@ use super::{
     users::Mailbox,
 };
 use crate::{
-    command::{MessageKind, PRIMARY_DEVICE, Rules},
+    command::{Ack, MessageKind, PRIMARY_DEVICE, Rules},
     limits::UNLINKED_DEVICE_IDLE_MS,
 };
 
@@ -73,6 +73,28 @@ pub(super) fn find_tab_to_replace<'a>(
         return None;
     }
     find_dispensable_tab(user)
+}
+
+/// True if a message that `ack` names can come to its device again: another mailbox has it, and would
+/// pass it on to a new device or tab with that number. See [`DeviceRemovals::messages_for_new_device`].
+pub(in crate::state) fn may_inherit_again(user: UserView<'_>, ack: &Ack) -> bool {
+    let number = ack.device.device;
+    if number == PRIMARY_DEVICE {
+        return false;
+    }
+    let may_become_tab = user.device(number).is_none_or(DeviceView::is_tab);
+    let passes_on = |other: DeviceView<'_>| match other.number() {
+        PRIMARY_DEVICE => may_become_tab || other.last_seen_ms() == 0,
+        _ => user.skips_primary() && !other.is_tab(),
+    };
+    let mut others = user.devices().filter(|other| other.number() != number);
+    others.any(|other| passes_on(other) && has_named_message(other.mailbox(), ack))
+}
+
+/// True if `mailbox` has a message with one of the seqs that `ack` names.
+pub(in crate::state) fn has_named_message(mailbox: &Mailbox, ack: &Ack) -> bool {
+    mailbox.iter().next().is_some_and(|oldest| oldest.seq() <= ack.up_to_seq)
+        || ack.seqs.iter().any(|seq| mailbox.get(*seq).is_some())
 }
 
 /// The devices that a claim removes. It decides first, so that the user keeps a record meanwhile.

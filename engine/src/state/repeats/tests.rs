@@ -30,9 +30,8 @@ fn bob() -> DeviceId {
     DeviceId::new("bob", 1)
 }
 
-/// Returns the seq of the message.
-fn send_to_bob(state: &ReplicatedState, number: u8) -> u64 {
-    let enqueue = Enqueue {
+fn message_to_bob(number: u8) -> Enqueue {
+    Enqueue {
         to_user: "bob".into(),
         to_device: 1,
         message_id: [number; 16],
@@ -40,7 +39,12 @@ fn send_to_bob(state: &ReplicatedState, number: u8) -> u64 {
         ttl_ms: 0,
         kind: MessageKind::Content,
         body: "hello".into(),
-    };
+    }
+}
+
+/// Returns the seq of the message.
+fn send_to_bob(state: &ReplicatedState, number: u8) -> u64 {
+    let enqueue = message_to_bob(number);
     let Reply::Enqueued(sent) = apply(state, &Command::Enqueue(enqueue)) else { panic!() };
     sent.stored[0].seq
 }
@@ -87,6 +91,46 @@ fn an_ack_of_earlier_seqs_leaves_no_mark_and_its_repeat_spares_later_messages() 
         apply(&state, &ack);
         assert_eq!(state.stats().messages, 1);
     }
+}
+
+#[test]
+fn a_late_ack_without_an_epoch_spares_what_its_device_has_inherited_since() {
+    let phone = DeviceId::new("bob", 2);
+    let claim = |device: &DeviceId| Claim {
+        device: device.clone(),
+        gateway_id: 1,
+        incarnation: 1,
+        connection_id: 0,
+        push_token: "".into(),
+    };
+    let send_to_all = |state: &ReplicatedState| {
+        let enqueue = Enqueue { to_device: ALL_DEVICES, ..message_to_bob(1) };
+        let Reply::Enqueued(sent) = apply(state, &Command::Enqueue(enqueue)) else { panic!() };
+        let up_to_seq = sent.stored[0].seq;
+        mark(Command::Ack(Ack { device: phone.clone(), epoch: 0, up_to_seq, seqs: Vec::new() }))
+    };
+    let count_waiting =
+        |state: &ReplicatedState| state.users.read(b"bob", |user| user.mailbox(2).usage().messages);
+    // The message is inherited from the unused primary device, or from a laptop.
+    for earlier_devices in [&[][..], &[2], &[3], &[2, 3]] {
+        let state = new_state(FORMAT_LASTING_MARKS);
+        for number in earlier_devices {
+            apply(&state, &Command::Claim(claim(&DeviceId::new("bob", *number))));
+        }
+        let ack = send_to_all(&state);
+        apply(&state, &ack);
+        apply(&state, &Command::Unregister(Unregister { device: phone.clone() }));
+        apply(&state, &Command::Claim(claim(&phone)));
+        let inherited = count_waiting(&state);
+        assert!(inherited == 1 || earlier_devices == [2], "{earlier_devices:?}");
+        apply(&state, &ack);
+        assert_eq!(count_waiting(&state), inherited, "{earlier_devices:?}");
+    }
+
+    let state = new_state(FORMAT_LASTING_MARKS);
+    apply(&state, &Command::Claim(claim(&bob())));
+    apply(&state, &Command::Claim(claim(&phone)));
+    assert_eq!(state.mark_need(&send_to_all(&state)), MarkNeed::None, "no device inherits");
 }
 
 #[test]
