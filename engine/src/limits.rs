@@ -216,7 +216,7 @@ pub const MEMORY_FOR_STATE_PERCENT: u64 = 66;
 pub const MEMORY_FULL_PERCENT: u64 = 90;
 /// A state that takes less than this part of the memory is not the cause of a shortage.
 pub const MEMORY_STATE_MIN_DIVISOR: u64 = 8;
-/// Receipts, returning logins, blocks, revocations and erasures may exceed the limit by this part.
+/// Read receipts, returning logins, blocks, revocations and erasures may exceed the limit by this part.
 pub(crate) const RESERVE_DIVISOR: u64 = 8;
 /// Replaces [`RESERVE_DIVISOR`] for a state that is far beyond its limit, or whose process is full.
 pub(crate) const SMALL_RESERVE_DIVISOR: u64 = 32;

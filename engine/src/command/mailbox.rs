@@ -164,6 +164,12 @@ pub(super) fn decode_record(
 }
 
 impl Enqueue {
+    /// True for a receipt to one device, as a *delivered* receipt is. A *read* receipt goes to all devices.
+    #[must_use]
+    pub fn is_delivery_receipt(&self) -> bool {
+        self.kind == MessageKind::Receipt && self.to_device != crate::command::ALL_DEVICES
+    }
+
     /// True for content that is sent to the primary device alone. Only that device's mailbox also
     /// holds messages for devices that do not exist yet, so only there the two must be told apart.
     pub(crate) fn is_for_primary_alone(&self) -> bool {

@@ -4,11 +4,14 @@
 //! ```text
 //!   0 ───────────── limit ───────────────────────┬───────────────────┬──────────────────
 //!     `Ample`             `Reserve`              │ `LastReserve`     │ `Full`
-//!     everything          receipts,              │ blocks, erasures, │ the drain, and what
+//!     everything          read receipts,         │ blocks, erasures, │ the drain, and what
 //!                         returning logins       │ revocations       │ needs no more memory
 //! ```
 //! Each level also admits what stands to its right. A write of values carries its limit in the log
 //! instead, because only `apply` knows whether it needs more memory.
+//!
+//! A *delivered* receipt belongs to the drain: its message is removed only after it. It needs no limit of its
+//! own, because it replaces a message that was admitted. It needs the reserve only in an exhausted process.
 
 use super::{
     ReplicatedState,
@@ -44,6 +47,8 @@ pub struct MemoryLevels {
     pub state: MemoryLevel,
     /// Of the marks. They have a budget, so that a flood of calls cannot stop messages and logins.
     pub marks: MemoryLevel,
+    /// See [`MemorySample::is_exhausted`](crate::os::MemorySample::is_exhausted).
+    pub is_exhausted: bool,
 }
 
 impl MemoryLevels {
@@ -58,7 +63,7 @@ impl MemoryLevels {
             3 => MemoryLevel::LastReserve,
             _ => MemoryLevel::Full,
         };
-        Self { state, marks }
+        Self { state, marks, is_exhausted: false }
     }
 
     /// True if every command is admitted.
@@ -71,44 +76,76 @@ impl MemoryLevels {
 /// Finds the level of one node or embedded store.
 ///
 /// The state can lie far beyond its limit: after an upgrade, in a smaller container, or if other things take
-/// the memory. Its drain needs receipts too. So a small reserve begins wherever the state was found full.
+/// the memory. Logins and revocations must work there too. So a small reserve begins where such a state is
+/// found. A state that has only used up its reserve gets no further one.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MemoryGauge {
-    /// The least that the state has taken since it was found full.
-    found_full_at_bytes: Option<u64>,
+    /// The small reserve begins here. It falls with the state. `None` while memory is ample.
+    small_reserve_from_bytes: Option<u64>,
+    /// The least that the records have taken since the last reserve began.
+    last_reserve_from_bytes: Option<u64>,
+    may_have_jumped: bool,
 }
 
 impl MemoryGauge {
-    /// See [`MemorySample::is_exhausted`](crate::os::MemorySample::is_exhausted) for `is_exhausted`.
+    /// Notes that the state may have grown without the consent of this gauge, as in a replica that has
+    /// caught up or is new.
+    pub fn note_possible_jump(&mut self) {
+        self.may_have_jumped = true;
+    }
+
+    /// `record_bytes` is the part of `used_bytes` that [`StateMemory::record_bytes`] counts. Only that
+    /// part uses up the last reserve, so the drain cannot take it away.
+    ///
+    /// [`StateMemory::record_bytes`]: super::StateMemory::record_bytes
     pub fn measure(
         &mut self,
         used_bytes: u64,
+        record_bytes: u64,
         limit_bytes: u64,
         is_exhausted: bool,
     ) -> MemoryLevel {
         if used_bytes < limit_bytes && !is_exhausted {
-            self.found_full_at_bytes = None;
+            *self = Self::default();
             return MemoryLevel::Ample;
         }
-        let found_full_at_bytes =
-            self.found_full_at_bytes.map_or(used_bytes, |it| it.min(used_bytes));
-        self.found_full_at_bytes = Some(found_full_at_bytes);
-        let mut end_bytes = found_full_at_bytes + limit_bytes / SMALL_RESERVE_DIVISOR;
-        if !is_exhausted {
-            end_bytes = end_bytes.max(limit_bytes + limit_bytes / RESERVE_DIVISOR);
+        let is_first = self.small_reserve_from_bytes.is_none();
+        let may_have_jumped = std::mem::take(&mut self.may_have_jumped) || is_first;
+        let small_bytes = limit_bytes / SMALL_RESERVE_DIVISOR;
+        let last_bytes = limit_bytes / LAST_RESERVE_DIVISOR;
+        let usual_end_bytes =
+            if is_exhausted { 0 } else { limit_bytes + limit_bytes / RESERVE_DIVISOR };
+        let find_end = |from_bytes: u64| usual_end_bytes.max(from_bytes + small_bytes);
+
+        let mut from_bytes = self.small_reserve_from_bytes.unwrap_or(limit_bytes).min(used_bytes);
+        if may_have_jumped && used_bytes > find_end(from_bytes) + small_bytes {
+            from_bytes = used_bytes;
         }
-        if used_bytes >= end_bytes {
+        self.small_reserve_from_bytes = Some(from_bytes);
+        let end_bytes = find_end(from_bytes);
+        if used_bytes + last_bytes < end_bytes {
+            self.last_reserve_from_bytes = None;
+            return MemoryLevel::Reserve;
+        }
+
+        let mut from_bytes = self.last_reserve_from_bytes.unwrap_or(u64::MAX).min(record_bytes);
+        if may_have_jumped && record_bytes > from_bytes + last_bytes + small_bytes {
+            from_bytes = record_bytes;
+        }
+        self.last_reserve_from_bytes = Some(from_bytes);
+        if used_bytes >= end_bytes && record_bytes >= from_bytes + last_bytes {
             MemoryLevel::Full
-        } else if used_bytes + limit_bytes / LAST_RESERVE_DIVISOR >= end_bytes {
-            MemoryLevel::LastReserve
         } else {
-            MemoryLevel::Reserve
+            MemoryLevel::LastReserve
         }
     }
 }
 
 impl ReplicatedState {
     pub(crate) fn admits(&self, command: &Command, levels: MemoryLevels) -> bool {
+        if !levels.is_exhausted && command.message().is_some_and(Enqueue::is_delivery_receipt) {
+            return true;
+        }
         let own_level = self.find_fullest_level(command.unmarked());
         let mark_level = match self.mark_need(command) {
             MarkNeed::None => return levels.state <= own_level,
@@ -236,20 +273,47 @@ fn find_level_of_change(change: &AccessChange) -> MemoryLevel {
 mod tests {
     use super::{MemoryLevel::*, *};
 
+    /// The limit is 6,400 bytes, and all growth is that of records.
+    fn measure(gauge: &mut MemoryGauge, bytes: u64) -> MemoryLevel {
+        gauge.measure(bytes, bytes, 6_400, false)
+    }
+
     #[test]
     fn the_reserve_is_an_eighth_beyond_the_limit_and_ends_with_the_first_removal() {
         let mut gauge = MemoryGauge::default();
         let used = [6_399, 6_400, 7_099, 7_100, 7_200, 6_500, 6_399];
-        let levels = used.map(|bytes| gauge.measure(bytes, 6_400, false));
+        let levels = used.map(|bytes| measure(&mut gauge, bytes));
         assert_eq!(levels, [Ample, Reserve, Reserve, LastReserve, Full, Reserve, Ample]);
     }
 
     #[test]
     fn a_state_that_is_found_far_beyond_its_limit_has_a_small_reserve() {
         let mut gauge = MemoryGauge::default();
-        let levels =
-            [20_000, 20_100, 20_200, 9_000, 9_200].map(|bytes| gauge.measure(bytes, 6_400, false));
-        assert_eq!(levels, [Reserve, LastReserve, Full, Reserve, Full]);
+        let used = [20_000, 20_100, 20_200, 9_000, 9_100, 9_200];
+        let levels = used.map(|bytes| measure(&mut gauge, bytes));
+        assert_eq!(levels, [Reserve, LastReserve, Full, Reserve, LastReserve, Full]);
+    }
+
+    #[test]
+    fn an_election_renews_no_used_reserve_unless_the_state_has_jumped() {
+        for from_bytes in [7_000, 20_000] {
+            let mut gauge = MemoryGauge::default();
+            let levels = [0, 100, 250].map(|bytes| measure(&mut gauge, from_bytes + bytes));
+            assert_eq!(levels, [Reserve, LastReserve, Full]);
+            gauge.note_possible_jump();
+            assert_eq!(measure(&mut gauge, from_bytes + 250), Full);
+            assert_eq!(measure(&mut gauge, 30_000), Full);
+            gauge.note_possible_jump();
+            assert_eq!(measure(&mut gauge, 30_000), Reserve);
+        }
+    }
+
+    #[test]
+    fn the_receipts_of_a_drain_leave_the_last_reserve_to_revocations() {
+        let mut gauge = MemoryGauge::default();
+        let used = [(6_400, 50), (8_000, 50), (9_000, 149), (9_001, 150)];
+        let levels = used.map(|(bytes, records)| gauge.measure(bytes, records, 6_400, false));
+        assert_eq!(levels, [Reserve, LastReserve, LastReserve, Full]);
     }
 
     #[test]
@@ -262,7 +326,8 @@ mod tests {
     #[test]
     fn an_exhausted_process_has_only_the_small_reserve() {
         let mut gauge = MemoryGauge::default();
-        assert_eq!([3_000, 3_200].map(|bytes| gauge.measure(bytes, 6_400, true)), [Reserve, Full]);
-        assert_eq!(gauge.measure(3_200, 6_400, false), Ample);
+        let levels = [3_000, 3_100, 3_200].map(|bytes| gauge.measure(bytes, bytes, 6_400, true));
+        assert_eq!(levels, [Reserve, LastReserve, Full]);
+        assert_eq!(measure(&mut gauge, 3_200), Ample);
     }
 }

@@ -49,6 +49,12 @@ impl StateMemory {
         self.by_kind().iter().map(|(_, bytes)| bytes).sum()
     }
 
+    /// The *records*: all that a block, a revocation, an erasure or the removal of a device can add to.
+    #[must_use]
+    pub fn record_bytes(self) -> u64 {
+        self.keys + self.lists + self.marks
+    }
+
     /// The item of [`Self::by_kind`] with most bytes.
     #[must_use]
     pub fn largest_kind(self) -> (&'static str, u64) {

@@ -138,8 +138,10 @@ impl StoreMemoryLimit {
         let limit_bytes = default_bytes.max(known.configured_bytes.unwrap_or(0));
         let room_bytes = known.sample.room_for_state().unwrap_or(u64::MAX);
         let is_exhausted = stored.total() > room_bytes;
-        let level = known.gauge.measure(stored.total(), limit_bytes, is_exhausted);
-        known.levels = MemoryLevels::new(level, stored.marks, limit_bytes);
+        let level =
+            known.gauge.measure(stored.total(), stored.record_bytes(), limit_bytes, is_exhausted);
+        known.levels =
+            MemoryLevels { is_exhausted, ..MemoryLevels::new(level, stored.marks, limit_bytes) };
         self.is_ample.store(known.levels.is_ample() && known.refused.is_empty(), Relaxed);
 
         let other_bytes = stored.total() - stored.values;

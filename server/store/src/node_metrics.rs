@@ -51,6 +51,10 @@ const COUNTERS: &[(&str, &str)] = &[
     ),
     ("switchboard_store_unannounced_total", "Messages of `Enqueue` about which no chat was told."),
     (
+        "switchboard_store_dropped_receipts_total",
+        "Delivery receipts dropped because the process of a node had no memory left.",
+    ),
+    (
         "switchboard_store_memory_full_total",
         "Messages, receipts, logins and other calls refused at the memory limit.",
     ),

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use switchboard_engine::{
-    MessageKind, Rules,
+    ALL_DEVICES, MessageKind, Rules,
     internal::{
         AccessChange, AccessCommand, AccessMark, AccessPolicy, BudgetCharge, Claim, Command,
         Enqueue, EnqueueFromUser, Erase, FORMAT_NEWEST, MarkId, MemoryLevel, MemoryLevels,
@@ -30,6 +30,11 @@ fn message_from_user(to: &str, number: u64, kind: MessageKind) -> Command {
     let Command::Enqueue(plain) = enqueue(to, 1, number, "") else { unreachable!() };
     let message = Enqueue { kind, ..plain };
     Command::EnqueueFromUser(EnqueueFromUser::new(AccessPolicy::Everybody, None, message))
+}
+
+fn receipt(to_device: u16) -> Command {
+    let Command::Enqueue(plain) = enqueue("new", to_device, 3, "") else { unreachable!() };
+    Command::Enqueue(Enqueue { kind: MessageKind::Receipt, ..plain })
 }
 
 fn set_mark(user: &str, other: &str, mark: AccessMark, is_set: bool) -> Command {
@@ -99,7 +104,7 @@ fn each_level_admits_less_and_none_blocks_the_drain() {
         (claim(&device("ann", 3), 1), Ample),
         (set_mark("ann", "bob", AccessMark::Allowed, true), Ample),
         (marked(ack(&new, 0, u64::MAX), 1), Ample),
-        (message_from_user("new", 3, MessageKind::Receipt), Reserve),
+        (receipt(ALL_DEVICES), Reserve),
         (claim_with_push_token("ann", 11), Reserve),
         (claim(&returning, 2), Reserve),
         (claim_tab(&device("carol", 900), 2, 0), Reserve),
@@ -107,6 +112,7 @@ fn each_level_admits_less_and_none_blocks_the_drain() {
         (marked(Command::Revoke(Revoke { device: new.clone() }), 2), LastReserve),
         (Command::Erase(Erase { user: "new".into() }), LastReserve),
         (waiting, Full),
+        (receipt(1), Full),
         (claim(&bob, 1), Full),
         (claim(&device("bob", 2), 1), Full),
         (marked(claim(&device("bob", 2), 1), 11), Full),
@@ -123,9 +129,14 @@ fn each_level_admits_less_and_none_blocks_the_drain() {
     ];
     for (command, fullest) in expected {
         for state in [Ample, Reserve, LastReserve, Full] {
-            let is_admitted = replica.shard.admits(&command, MemoryLevels { state, marks: Ample });
+            let levels = MemoryLevels { state, ..MemoryLevels::default() };
+            let is_admitted = replica.shard.admits(&command, levels);
             assert_eq!(is_admitted, state <= fullest, "{command:?} at {state:?}");
         }
+    }
+    for state in [Reserve, LastReserve] {
+        let exhausted = MemoryLevels { state, marks: Ample, is_exhausted: true };
+        assert_eq!(replica.shard.admits(&receipt(1), exhausted), state == Reserve);
     }
 }
 
@@ -152,7 +163,8 @@ fn the_budget_of_marks_stops_only_new_marks_and_revocations_last() {
     ];
     for (command, fullest) in expected {
         for marks in [Ample, Reserve, LastReserve, Full] {
-            let is_admitted = replica.shard.admits(&command, MemoryLevels { state: Ample, marks });
+            let levels = MemoryLevels { marks, ..MemoryLevels::default() };
+            let is_admitted = replica.shard.admits(&command, levels);
             assert_eq!(is_admitted, marks <= fullest, "{command:?} at {marks:?}");
         }
     }

@@ -106,7 +106,9 @@ impl MemoryPressure {
             ),
             // The node that is exhausted explains the refusals that it causes.
             MemoryRefusal::Resident if !self.process.is_exhausted() => return None,
-            MemoryRefusal::Resident => self.explain_process(", so its data cannot grow"),
+            MemoryRefusal::Resident => {
+                self.explain_process(", so its data cannot grow, and receipts may be dropped")
+            }
         })
     }
 

@@ -61,7 +61,7 @@ struct DatedShares {
 struct NodeGauges {
     by_node: BTreeMap<NodeId, MemoryGauge>,
     /// The groups whose usage is known, and whether this node leads each. If this changes, a node's sum may
-    /// have jumped past its reserve without any write of this node. So the gauges begin anew.
+    /// have jumped past its reserve without any write of this node.
     groups: Vec<(GroupId, bool)>,
 }
 
@@ -115,7 +115,9 @@ impl MemoryAllowance {
         let mut gauges = self.gauges.lock();
         let groups = Vec::from_iter(groups);
         if gauges.groups != groups {
-            *gauges = NodeGauges { by_node: BTreeMap::new(), groups };
+            gauges.groups = groups;
+            gauges.by_node.retain(|node, _| survey.holdings.contains_key(node));
+            gauges.by_node.values_mut().for_each(MemoryGauge::note_possible_jump);
         }
         let shares = MemoryShares::divide(own_limit.bytes_max, &survey, &mut gauges.by_node);
         drop(gauges);
@@ -135,6 +137,7 @@ pub(super) fn measure_group(group: &Group) -> GroupUsage {
         value_bytes: stored.values,
         other_bytes: stored.total() - stored.values,
         mark_bytes: stored.marks,
+        record_bytes: stored.record_bytes(),
         has_both_halves: hand_over.is_some_and(|it| it.phase != HandOverPhase::Copying),
     }
 }

@@ -31,6 +31,8 @@ pub(super) struct GroupUsage {
     pub(super) other_bytes: u64,
     /// Known only for a replica on this node.
     pub(super) mark_bytes: u64,
+    /// What uses up the last reserve. Known only for a replica on this node.
+    pub(super) record_bytes: u64,
     /// The group has been split, and still has data that the other half counts too.
     pub(super) has_both_halves: bool,
 }
@@ -188,7 +190,8 @@ impl MemoryShares {
         survey: &MemorySurvey,
     ) {
         let used = survey.sum(groups, GroupUsage::counted_bytes);
-        let level = gauge.measure(used, limit, survey.is_exhausted);
+        let record_bytes = survey.sum(groups, |usage| usage.record_bytes);
+        let level = gauge.measure(used, record_bytes, limit, survey.is_exhausted);
         let growth = allow_growth(limit, used, groups.len());
         self.state_growth_min = self.state_growth_min.min(growth);
         let mark_bytes = survey.sum(groups, |usage| usage.mark_bytes);
@@ -198,6 +201,7 @@ impl MemoryShares {
             let levels = &mut self.limit_growth(*group, usage, growth).levels;
             levels.state = levels.state.max(allowed.state);
             levels.marks = levels.marks.max(allowed.marks);
+            levels.is_exhausted = survey.is_exhausted;
         }
     }
 

@@ -72,6 +72,20 @@ async fn purge_by_acks(store: &mut TestStore, users: std::ops::Range<u64>) {
     }
 }
 
+/// Sends a receipt to this device of 500 users. Returns the status of the first, or that of the call.
+async fn send_receipts(store: &mut TestStore, first: u64, to: u32) -> Result<ItemStatus, Code> {
+    let receipt = |n| v1::enqueue_request::Item {
+        kind: Kind::Receipt.into(),
+        to: Some(device(&format!("sender-{n}"), to)),
+        ..message("reader", "", n, b"")
+    };
+    let request = v1::EnqueueRequest { items: (first..first + 500).map(receipt).collect() };
+    let response = store.mailboxes.enqueue(request).await;
+    // This also renews the shares.
+    assert!(refuses(store));
+    response.map(|it| it.get_ref().results[0].status()).map_err(|error| error.code())
+}
+
 fn refuses(store: &TestStore) -> bool {
     store.server.node().values.refuses_for_memory()
 }
@@ -141,19 +155,16 @@ async fn a_backlog_far_beyond_the_limit_starts_and_drains_with_receipts() {
     assert_eq!((claimed.status(), claimed.backlog), (ItemStatus::Ok, 1));
     assert!(refuses(&store));
 
-    let mut statuses = Vec::new();
-    for first in [0, 500] {
-        let receipt = |n| v1::enqueue_request::Item {
-            kind: Kind::Receipt.into(),
-            ..message("reader", &format!("sender-{n}"), n, b"")
-        };
-        let request = v1::EnqueueRequest { items: (first..first + 500).map(receipt).collect() };
-        statuses
-            .push(store.mailboxes.enqueue(request).await.unwrap().get_ref().results[0].status());
-        // This also renews the shares.
-        assert!(refuses(&store));
+    // A receipt for all devices is a read receipt, which can wait.
+    assert_eq!(send_receipts(&mut store, 0, 0).await, Ok(ItemStatus::Ok));
+    assert_eq!(send_receipts(&mut store, 500, 0).await, Err(Code::ResourceExhausted));
+    for first in [500, 1_000] {
+        assert_eq!(send_receipts(&mut store, first, 1).await, Ok(ItemStatus::Ok));
     }
-    assert_eq!(statuses, [ItemStatus::Ok, ItemStatus::MailboxFull]);
+    let revocation = v1::RevokeRequest { devices: vec![device("eve", 1)], ..Default::default() };
+    let mut users = v1::user_service_client::UserServiceClient::new(store.channel.clone());
+    let revoked = users.revoke(revocation).await.unwrap();
+    assert_eq!(revoked.get_ref().results[0].status(), ItemStatus::Ok);
     purge_by_acks(&mut store, 0..accepted).await;
     send(&mut store, "bob", 0).await;
     store.server.shutdown().await;

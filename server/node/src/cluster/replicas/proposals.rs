@@ -20,7 +20,9 @@ use futures::{FutureExt as _, future::MaybeDone};
 use switchboard_api::v1::ItemStatus;
 use switchboard_engine::{
     CommandStatus, GroupId, MessageKind,
-    internal::{Command, FORMAT_OLDEST_SERVED, MemoryLevels, RaiseFormat, Reply, ValueKey},
+    internal::{
+        Command, Enqueue, FORMAT_OLDEST_SERVED, MemoryLevels, RaiseFormat, Reply, ValueKey,
+    },
 };
 use switchboard_raft::{
     Group, OverloadReason, Overloaded, PendingReplies, ProposeError, limits::OVERLOADED_RETRY_MAX,
@@ -130,9 +132,11 @@ impl CommandAdmission {
             || recipient.is_some_and(|user| self.refused_recipients.contains(user));
         let earlier_shortage = if would_overtake { self.shortage } else { None };
         let Some(shortage) = shortage.or(earlier_shortage) else { return Ok(()) };
-        // A gateway removes a message only after its receipt has a final answer. So a receipt that must wait
-        // for memory could keep that memory from becoming free.
-        if shortage == Shortage::Memory && command.message().is_some() && content.is_none() {
+        // Only a process that would otherwise be killed refuses this receipt. A gateway removes its message
+        // only after a final answer, so a receipt that waited would keep that memory from becoming free.
+        let is_for_drain = command.message().is_some_and(Enqueue::is_delivery_receipt);
+        if shortage == Shortage::Memory && is_for_drain {
+            metrics::counter!("switchboard_store_dropped_receipts_total").increment(1);
             self.has_dropped_receipt = true;
             return Err(ProposalFailure::Refused(CommandStatus::MailboxFull));
         }
@@ -421,7 +425,7 @@ fn fail_items<E: From<ProposalFailure>>(
 mod tests {
     use switchboard_engine::{
         DeviceId, MessageKind,
-        internal::{AccessPolicy, Enqueue, EnqueueForDevices, EnqueueFromUser},
+        internal::{AccessPolicy, EnqueueForDevices, EnqueueFromUser},
     };
 
     use super::*;
@@ -447,16 +451,19 @@ mod tests {
     }
 
     #[test]
-    fn a_receipt_beyond_the_reserve_of_memory_gets_a_final_answer() {
+    fn only_a_receipt_that_holds_up_the_drain_gets_a_final_refusal_for_memory() {
         let [Command::Enqueue(message), content, _] = commands_with_message("bob") else {
             panic!()
         };
-        let receipt = Command::Enqueue(Enqueue { kind: MessageKind::Receipt, ..message });
+        let delivered = Enqueue { kind: MessageKind::Receipt, ..message };
+        let read = Command::Enqueue(Enqueue { to_device: 0, ..delivered.clone() });
+        let receipt = Command::Enqueue(delivered);
         let mut admission = CommandAdmission::default();
         let mut admit =
             |command, shortage| admission.admit(command, shortage).map_err(ItemStatus::from);
         assert_eq!(admit(&content, Some(Shortage::Memory)), Err(ItemStatus::Overloaded));
         assert_eq!(admit(&receipt, None), Ok(()));
+        assert_eq!(admit(&read, Some(Shortage::Memory)), Err(ItemStatus::Overloaded));
         assert_eq!(admit(&receipt, Some(Shortage::Memory)), Err(ItemStatus::MailboxFull));
         assert!(admission.has_dropped_receipt);
     }
