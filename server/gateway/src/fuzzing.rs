@@ -331,7 +331,8 @@ impl ConversationFuzzer {
                 self.handle(ConversationInput::FetchCompleted { id: request.id, page });
             }
             if let Some(id) = self.sends.pop() {
-                let reply = ChatReply { status: ItemStatus::Ok, at_ms: 1, retry_after_ms: 0 };
+                let reply =
+                    ChatReply { status: ItemStatus::Ok, at_ms: 1, ..ChatReply::UNAVAILABLE };
                 self.handle(ConversationInput::ChatReplied { id, reply });
             }
             // These bytes select a successful answer.
@@ -353,7 +354,7 @@ fn arbitrary_reply(input: &mut RemainingInput<'_>) -> ChatReply {
         4 => ItemStatus::Unavailable,
         _ => ItemStatus::MailboxFull,
     };
-    ChatReply { status, at_ms: 1, retry_after_ms: u64::from(input.next()) }
+    ChatReply { status, at_ms: 1, retry_after_ms: u64::from(input.next()), is_memory_full: false }
 }
 
 fn arbitrary_frame(input: &mut RemainingInput<'_>) -> client_frame::Frame {

@@ -161,7 +161,7 @@ impl OrderedSends {
         for send in sends {
             let key = OrderingKey::new(&self.hasher, &send);
             if self.last_failures.contains_key(&key) {
-                self.fail(send.id, key, ItemStatus::Unavailable, &mut actions.answers);
+                actions.answers.push(self.fail(send.id, key, ItemStatus::Unavailable));
                 continue;
             }
             self.items += 1;
@@ -197,7 +197,9 @@ impl OrderedSends {
             self.bytes -= send.item.body.len();
             let has_failed = is_retryable(status);
             if has_failed {
-                self.fail(send.id, send.key, status, &mut actions.answers);
+                actions
+                    .answers
+                    .push(SendAnswer { is_memory_full, ..self.fail(send.id, send.key, status) });
             } else {
                 let id = send.id;
                 let status = status.into();
@@ -224,25 +226,20 @@ impl OrderedSends {
             for send in batch.waiting {
                 self.items -= 1;
                 self.bytes -= send.item.body.len();
-                self.fail(send.id, key, ItemStatus::Unavailable, &mut actions.answers);
+                actions.answers.push(self.fail(send.id, key, ItemStatus::Unavailable));
             }
         }
         actions
     }
 
-    fn fail(
-        &mut self,
-        id: u64,
-        key: OrderingKey,
-        status: ItemStatus,
-        answers: &mut Vec<SendAnswer>,
-    ) {
+    /// Counts the failure, and returns its answer.
+    fn fail(&mut self, id: u64, key: OrderingKey, status: ItemStatus) -> SendAnswer {
         self.failures += 1;
         if let Some(previous) = self.last_failures.insert(key, self.failures) {
             self.failed_keys.remove(&previous);
         }
         self.failed_keys.insert(self.failures, key);
-        answers.push(SendAnswer { id, status: status.into(), ..Default::default() });
+        SendAnswer { id, status: status.into(), ..Default::default() }
     }
 }
 

@@ -57,6 +57,14 @@ fn a_permanent_refusal_does_not_delay_later_messages() {
 }
 
 #[test]
+fn a_refusal_for_memory_keeps_its_cause() {
+    let mut sends = OrderedSends::default();
+    let mut first = sends.accept(vec![new_send(1, 1, 9)], 0);
+    let refused = ItemOutcome { status: ItemStatus::Overloaded, at_ms: 0, is_memory_full: true };
+    assert!(sends.complete(&first.calls.remove(0), &[refused]).answers[0].is_memory_full);
+}
+
+#[test]
 fn messages_sent_before_the_gateway_has_read_a_failure_fail_too() {
     let mut sends = OrderedSends::default();
     let mut first = sends.accept(vec![new_send(1, 1, 9)], 0);

@@ -12,6 +12,8 @@ pub(crate) struct ChatReply {
     /// The time at which the item was stored, in Unix milliseconds.
     pub(crate) at_ms: u64,
     pub(crate) retry_after_ms: u64,
+    /// True if the status is `Overloaded` because the store's memory is full.
+    pub(crate) is_memory_full: bool,
 }
 
 /// What the gateway does after a reply.
@@ -27,8 +29,12 @@ pub(crate) enum ReplyOutcome {
 
 impl ChatReply {
     /// No reply came: the item may or may not have been stored.
-    pub(crate) const UNAVAILABLE: Self =
-        Self { status: ItemStatus::Unavailable, at_ms: 0, retry_after_ms: 0 };
+    pub(crate) const UNAVAILABLE: Self = Self {
+        status: ItemStatus::Unavailable,
+        at_ms: 0,
+        retry_after_ms: 0,
+        is_memory_full: false,
+    };
 
     pub(crate) fn outcome(&self) -> ReplyOutcome {
         match self.status {

@@ -226,7 +226,7 @@ mod tests {
         let retry_at = queue.wake_at().unwrap();
         assert!(retry_at >= now + Duration::from_millis(90));
         assert_eq!(queue.next_batch(&mut last_id, retry_at).unwrap().0, 2);
-        let stored = ChatReply { status: ItemStatus::Duplicate, at_ms: 0, retry_after_ms: 0 };
+        let stored = ChatReply { status: ItemStatus::Duplicate, ..ChatReply::UNAVAILABLE };
         assert_eq!(queue.handle_reply(1, stored, retry_at), None);
         assert_eq!(queue.handle_reply(2, stored, retry_at).unwrap().rejection, None);
         assert_eq!(queue.read_batches(), 0);

@@ -282,6 +282,7 @@ impl SendQueue {
         };
         self.in_flight -= 1;
         self.overload.adapt(reply, now);
+        self.refused.note_reply(reply);
         let PendingSend { recipient, stage, send, .. } = &mut self.pending[index];
         let recipient = *recipient;
         match reply.outcome() {

@@ -66,7 +66,8 @@ mod tests {
         mailbox::ClaimedSession,
     };
 
-    const STORED: ChatReply = ChatReply { status: ItemStatus::Ok, at_ms: 1, retry_after_ms: 0 };
+    const STORED: ChatReply =
+        ChatReply { status: ItemStatus::Ok, at_ms: 1, ..ChatReply::UNAVAILABLE };
 
     fn device() -> DeviceRef {
         DeviceRef { user: "bob".into(), device: 1 }

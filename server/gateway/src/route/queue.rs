@@ -221,6 +221,7 @@ impl RouteQueue {
                     status: result.status(),
                     at_ms: result.at_ms,
                     retry_after_ms: result.retry_after_ms,
+                    is_memory_full: result.is_memory_full,
                 };
                 replies.push((item, reply));
             }

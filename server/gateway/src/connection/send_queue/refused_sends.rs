@@ -9,9 +9,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use switchboard_api::device::v1::{Error, Send, error::Code};
+use switchboard_api::{
+    device::v1::{Error, Send, error::Code},
+    v1::ItemStatus,
+};
 
-use super::SendReply;
+use super::{ChatReply, SendReply};
 use crate::limits::{LATER_SEND_RETRY_AFTER, REPEAT_GRACE, STORED_IDS_REMEMBERED_MAX};
 
 /// Maximum number of recipients for which the device still has to repeat a refused send.
@@ -22,6 +25,7 @@ const REFUSED_RECIPIENTS_MAX: usize = 1_024;
 struct AwaitedRepeat {
     message_id: Bytes,
     code: Code,
+    message: &'static str,
     /// The earliest time at which the device should repeat the send.
     retry_at: Instant,
     /// If the device sends another message to the recipient after this time, the connection ends.
@@ -41,9 +45,29 @@ pub(super) struct RefusedSends {
     awaited: BTreeMap<Bytes, AwaitedRepeat>,
     /// `None` while no repeats are expected, as on most connections.
     stored: Option<StoredIds>,
+    /// True if the store's last answer was that its memory is full.
+    is_memory_full: bool,
 }
 
 impl RefusedSends {
+    pub(super) fn note_reply(&mut self, reply: ChatReply) {
+        // A chat process gives this status to the sends that follow a refused one.
+        if reply.status != ItemStatus::Unavailable {
+            self.is_memory_full = reply.is_memory_full;
+        }
+    }
+
+    fn explain(&self, code: Code) -> &'static str {
+        match code {
+            Code::RateLimited => "too many messages; send this one and later ones again",
+            Code::Overloaded if self.is_memory_full => {
+                "the store's memory is full; send this one and later ones again"
+            }
+            Code::Overloaded => "the servers are busy; send this one and later ones again",
+            _ => "the servers cannot be reached; send this one and later ones again",
+        }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.awaited.is_empty() && self.stored.is_none()
     }
@@ -76,7 +100,7 @@ impl RefusedSends {
             return Err(SendReply::Close(awaited.code));
         }
         let pause = awaited.retry_at.saturating_duration_since(now).max(LATER_SEND_RETRY_AFTER);
-        Err(build_refusal_reply(send, awaited.code, pause))
+        Err(build_refusal_reply(send, awaited.code, awaited.message, pause))
     }
 
     /// Tells the device to repeat a send after `pause`. Until it has done so, later sends to the
@@ -91,6 +115,7 @@ impl RefusedSends {
         if self.awaited.len() >= REFUSED_RECIPIENTS_MAX {
             return SendReply::Close(code);
         }
+        let message = self.explain(code);
         // If the refused send is already durable, do not wait for the device to repeat it: no send
         // can overtake it, and the device may never repeat it.
         if !self.is_stored(send) {
@@ -100,11 +125,12 @@ impl RefusedSends {
             self.awaited.entry(user).or_insert_with(|| AwaitedRepeat {
                 message_id: Bytes::copy_from_slice(&send.message_id),
                 code,
+                message,
                 retry_at,
                 deadline: retry_at + REPEAT_GRACE,
             });
         }
-        build_refusal_reply(send, code, pause)
+        build_refusal_reply(send, code, message, pause)
     }
 
     /// Accepts sends to `user` again, even if the device has not repeated the refused send.
@@ -141,12 +167,7 @@ impl RefusedSends {
     }
 }
 
-fn build_refusal_reply(send: &Send, code: Code, pause: Duration) -> SendReply {
-    let message = match code {
-        Code::RateLimited => "too many messages; send this one and later ones again",
-        Code::Overloaded => "the servers are busy; send this one and later ones again",
-        _ => "the servers cannot be reached; send this one and later ones again",
-    };
+fn build_refusal_reply(send: &Send, code: Code, message: &str, pause: Duration) -> SendReply {
     // Rounded up, so that a device that waits exactly this long is not too early.
     let retry_after_ms = pause.as_micros().div_ceil(1_000);
     SendReply::Error(Error {

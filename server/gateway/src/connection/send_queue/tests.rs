@@ -14,7 +14,7 @@ pub(super) fn new_send(n: u32, to: u8) -> Arc<Send> {
 }
 
 pub(super) fn reply(status: ItemStatus) -> ChatReply {
-    ChatReply { status, at_ms: 7, retry_after_ms: 0 }
+    ChatReply { status, at_ms: 7, ..ChatReply::UNAVAILABLE }
 }
 
 /// The request ids of the sends that are handed to a chat now.
@@ -163,6 +163,30 @@ fn after_long_failure_the_device_is_asked_to_retry() {
     // The queue is usable again.
     queue.push(new_send(1, 1), |_| None, now, &mut replies);
     assert_eq!(take_request_ids(&mut queue, &mut last_id, now).len(), 1);
+}
+
+#[test]
+fn a_send_that_is_refused_for_memory_gets_an_error_that_names_memory() {
+    for is_memory_full in [true, false] {
+        let mut now = Instant::now();
+        let mut queue = SendQueue::new(1);
+        let mut last_id = 0;
+        let mut replies = SendReplies::new();
+        let refusal = ChatReply { is_memory_full, ..reply(ItemStatus::Overloaded) };
+        queue.push(new_send(1, 1), |_| None, now, &mut replies);
+        while replies.is_empty() {
+            for id in take_request_ids(&mut queue, &mut last_id, now) {
+                queue.handle_reply(id, refusal, now, &mut replies);
+            }
+            now = queue.wake_at().filter(|_| replies.is_empty()).unwrap_or(now);
+        }
+        queue.push(new_send(2, 1), |_| None, now, &mut replies);
+        assert_eq!(error_codes(&replies), [Code::Overloaded; 2]);
+        for reply in replies {
+            let SendReply::Error(error) = reply else { unreachable!() };
+            assert_eq!(error.message.contains("memory"), is_memory_full, "{}", error.message);
+        }
+    }
 }
 
 #[test]

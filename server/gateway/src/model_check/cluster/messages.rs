@@ -58,7 +58,8 @@ impl ClusterModel<'_> {
                 self.store_receipts(connection, id, &batch);
             }
             InFlightMessage::ReceiptsStored { connection, id } => {
-                let reply = ChatReply { status: ItemStatus::Ok, at_ms: 1, retry_after_ms: 0 };
+                let reply =
+                    ChatReply { status: ItemStatus::Ok, at_ms: 1, ..ChatReply::UNAVAILABLE };
                 self.send_input(connection, ConversationInput::ChatReplied { id, reply });
             }
             InFlightMessage::Relayed(item) => match item.to.expect("a connection").gateway_id {
