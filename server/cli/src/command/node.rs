@@ -288,6 +288,8 @@ impl ReplicaCatchUp {
         let size = snapshot_bytes.div_ceil(1 << 20);
         let sent = sent_bytes >> 20;
         let activity = match status.phase() {
+            // The leader keeps no snapshot for a node that has refused it.
+            Phase::Export if snapshot_bytes == 0 => "it waits for a snapshot".to_owned(),
             Phase::Export => format!("its leader writes a snapshot, {size} MiB so far"),
             Phase::Transfer => format!("{sent} of {size} MiB of a snapshot are sent"),
             Phase::Install => format!("it installs a snapshot of {size} MiB"),
@@ -375,5 +377,12 @@ mod tests {
         };
         let text = ReplicaCatchUp::new(&status).to_string();
         assert_eq!(text, "node 3 catches up on shard 0: 7 of 40 MiB of a snapshot are sent");
+    }
+
+    #[test]
+    fn a_refused_snapshot_is_not_shown_as_being_written() {
+        let status = CatchUpStatus { node_id: 3, phase: Phase::Export.into(), ..<_>::default() };
+        let text = ReplicaCatchUp::new(&status).to_string();
+        assert_eq!(text, "node 3 catches up on the meta group: it waits for a snapshot");
     }
 }
