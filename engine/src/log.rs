@@ -283,6 +283,14 @@ impl Log {
         }
     }
 
+    /// Keeps the cache of recent entries within its part of the machine's memory, from the next write on.
+    /// A cache that filled a small process would stop its data from growing, also after a drain.
+    pub fn fit_cache_to(&self, machine_bytes: Option<u64>) {
+        let bytes = machine_bytes.map_or(u64::MAX, |bytes| bytes / limits::RECENT_MEMORY_DIVISOR);
+        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+        self.shared().affordable_recent_bytes.store(bytes, std::sync::atomic::Ordering::Relaxed);
+    }
+
     /// From now on, the newest entries stay in memory. A node's log always does that.
     pub(crate) fn keep_recent_entries(&self) {
         self.shared().keeps_recent.store(true, std::sync::atomic::Ordering::Relaxed);

@@ -28,6 +28,8 @@ pub const GROUP_STATE_BYTES_MAX: usize = RECORD_HEADER_BYTES + 1 + 2 + VOTE_BYTE
 pub const SILENCE_MS: u64 = 10;
 /// Default maximum bytes of written payloads that stay cached in memory.
 pub const RECENT_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// The cached payloads take at most this part of the memory of the machine or container.
+pub(super) const RECENT_MEMORY_DIVISOR: u64 = 8;
 /// Maximum number of written entries whose payloads stay in memory.
 pub const RECENT_ENTRIES_MAX: usize = 64 * 1024;
 /// Default size limit of the write queue, in bytes. Beyond this, the log refuses appends. Callers

@@ -62,7 +62,8 @@ pub struct LogOptions {
     /// Idle timeout: after this time without an append, the log writes a frame to confirm that the
     /// last one is durable. Default: 10 ms.
     pub silence: Duration,
-    /// Maximum bytes of written payloads that stay cached in memory. Default: 32 MiB.
+    /// Maximum bytes of written payloads that stay cached in memory. A store uses at most an eighth of
+    /// its machine's memory for them. Default: 32 MiB.
     pub recent_bytes_max: usize,
     /// Size limit of the write queue, in bytes. Default: 512 MiB.
     pub queue_bytes_max: usize,

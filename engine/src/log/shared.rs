@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
@@ -44,6 +44,8 @@ pub(super) struct LogShared {
     pub(super) waits_for_space: bool,
     /// Whether written entries stay in memory. False while none of them is likely to be read.
     pub(super) keeps_recent: AtomicBool,
+    /// See [`Log::fit_cache_to`](super::Log::fit_cache_to).
+    pub(super) affordable_recent_bytes: AtomicUsize,
     pub(super) counters: LogCounters,
     /// What is wrong with each damaged segment. It is locked before the index.
     pub(super) damage: Mutex<BTreeMap<PathBuf, String>>,

@@ -234,7 +234,9 @@ impl FrameWriter {
             }
         }
         let keeps_recent = shared.keeps_recent.load(Ordering::Relaxed);
-        index.evict(if keeps_recent { shared.options.recent_bytes_max } else { 0 });
+        let affordable_bytes = shared.affordable_recent_bytes.load(Ordering::Relaxed);
+        let bytes_max = shared.options.recent_bytes_max.min(affordable_bytes);
+        index.evict(if keeps_recent { bytes_max } else { 0 });
     }
 
     /// Publishes `active_bytes_left` and `has_unconfirmed_frame` in the shared queue, and returns

@@ -80,6 +80,7 @@ pub(super) fn start(
         writes_direct,
         waits_for_space: log_use == LogUse::Node,
         keeps_recent: (log_use == LogUse::Node).into(),
+        affordable_recent_bytes: usize::MAX.into(),
         counters: LogCounters::default(),
         damage: Mutex::default(),
         position_at_open: position(writer.sequence(), end.offset),

@@ -106,6 +106,17 @@ async fn a_small_container_refuses_writes_and_a_smaller_one_still_opens_the_data
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_cache_of_the_log_does_not_fill_a_small_container() {
+    let dir = tempfile::tempdir().unwrap();
+    let container = Container::with_mib(8);
+    let store = container.start(one_shard(dir.path())).await;
+    assert_eq!(fill(&mut RespClient::connect(&store).await, 700).await, 700);
+    let cached_bytes = store.server.node().replicas.raft().log().stats().recent_bytes;
+    assert!((1..=1 << 20).contains(&cached_bytes), "{cached_bytes}");
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn resident_memory_warns_while_a_split_fits_and_then_stops_values_from_growing() {
     let dir = tempfile::tempdir().unwrap();
     let container = Container::with_mib(10);
