@@ -42,7 +42,7 @@ use std::{
     io,
     path::Path,
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
@@ -120,6 +120,8 @@ pub struct Shard {
     apply_lock: Mutex<Option<MappedWriter>>,
     /// Held by a checkpoint, an import or an export, so that only one of them runs.
     checkpoint_lock: Mutex<()>,
+    /// The snapshots of the running exports. No other lock is taken under this one.
+    exports: Mutex<Vec<Weak<StateSnapshot>>>,
     /// If true, checkpoints and imports are refused.
     is_being_removed: AtomicBool,
     /// True after a panic during a change. The state may then have a part of an entry.
@@ -426,6 +428,7 @@ impl Shard {
             checkpoint_files,
             apply_lock: Mutex::new(None),
             checkpoint_lock: Mutex::new(()),
+            exports: Mutex::default(),
             imports: 0.into(),
             lost_bodies: Default::default(),
             is_being_removed: AtomicBool::new(false),

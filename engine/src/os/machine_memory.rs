@@ -10,6 +10,9 @@ use crate::limits::{
     MEMORY_RESERVE_BYTES, MEMORY_STATE_MIN_DIVISOR, URGENT_HOLES_DIVISOR,
 };
 
+/// In a process that is almost full, an export may keep copies in this part of the memory.
+const EXPORT_COPIES_DIVISOR: u64 = 32;
+
 /// The memory of this process at one moment. Nodes and embedded stores draw the same conclusions.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
@@ -45,6 +48,12 @@ impl MemorySample {
         let usable_bytes = total / 100 * MEMORY_FULL_PERCENT + self.state_bytes;
         let room_bytes = usable_bytes.saturating_sub(self.resident_bytes);
         Some(room_bytes.max(total / MEMORY_STATE_MIN_DIVISOR))
+    }
+
+    /// What an export may keep of the data that has changed since it began. `None` means any amount.
+    pub(crate) fn room_for_copies(self) -> Option<u64> {
+        let total = self.machine_bytes?;
+        self.is_almost_full().then_some(total / EXPORT_COPIES_DIVISOR)
     }
 
     /// True if the state must not grow, whatever its limit is.

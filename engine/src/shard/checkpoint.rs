@@ -156,7 +156,7 @@ impl Shard {
             write_dedup_index(sections, &snapshot.dedup, &id_files)?;
             snapshot.revocations.encode(|part| sections.write(REVOCATIONS, part))?;
             snapshot.access.encode(|part| sections.write(ACCESS, part))?;
-            snapshot.marks.encode(|part| sections.write(MARKS, part))?;
+            snapshot.encode_marks(|part| sections.write(MARKS, part))?;
             snapshot.primary_logins.encode(|part| sections.write(PRIMARY_LOGINS, part))?;
             write_meta(sections, &snapshot.meta)?;
             Ok::<_, CheckpointError>(WrittenCheckpoint { users, id_files })

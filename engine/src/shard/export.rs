@@ -16,7 +16,11 @@
 //! The copies of a message for several devices have the same seq. From format 11 on, only the first
 //! copy that has not expired has a record.
 
-use std::{collections::BTreeMap, io::Write};
+use std::{
+    collections::BTreeMap,
+    io::{self, Write},
+    sync::{Arc, Weak},
+};
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -25,6 +29,7 @@ use crate::{
     budget::{Urgency, count_record, pause_if_due},
     limits::{FILE_WRITE_BYTES, USER_BUCKETS, USERS_SECTION_BYTES},
     log::Position,
+    os::MemorySample,
     state::{MessageLocation, QueuedMessage, StateSnapshot, encode_user},
     storage::{
         sections::{FileKind, SectionWriter},
@@ -64,7 +69,7 @@ impl Shard {
         // The lock excludes checkpoints. A checkpoint could purge log entries with message bodies
         // that the snapshot still needs.
         let _guard = self.lock_checkpoints();
-        self.export_snapshot(&self.snapshot(), &PinnedBodies::default(), out)
+        self.export_snapshot(self.snapshot(), &PinnedBodies::default(), out)
     }
 
     /// Like [`Self::export`], but checkpoints go on while `out` is slow. The files that they
@@ -79,7 +84,19 @@ impl Shard {
         let snapshot = self.snapshot();
         let pinned = self.pin_all_bodies()?;
         drop(guard);
-        self.export_snapshot(&snapshot, &pinned, out)
+        self.export_snapshot(snapshot, &pinned, out)
+    }
+
+    /// An export goes at the pace of its reader, and keeps a copy of all that changes meanwhile. If the
+    /// `memory` has no room for these copies, this frees them and lets the export fail.
+    pub fn abandon_outgrown_exports(&self, memory: MemorySample) {
+        let Some(bytes_max) = memory.room_for_copies() else { return };
+        let exports = Vec::from_iter(self.exports.lock().iter().filter_map(Weak::upgrade));
+        for export in exports {
+            if export.copied_bytes() > bytes_max {
+                export.abandon();
+            }
+        }
     }
 
     /// The caller must hold `checkpoint_lock`.
@@ -107,12 +124,17 @@ impl Shard {
 
     fn export_snapshot(
         &self,
-        snapshot: &StateSnapshot,
+        snapshot: StateSnapshot,
         pinned: &PinnedBodies,
         out: &mut dyn Write,
     ) -> Result<(), ExportError> {
         let _job = self.begin_job(Urgency::Normal);
-        self.write_export(snapshot, pinned, out).inspect_err(|error| {
+        let snapshot = Arc::new(snapshot);
+        let mut exports = self.exports.lock();
+        exports.retain(|export| export.strong_count() > 0);
+        exports.push(Arc::downgrade(&snapshot));
+        drop(exports);
+        self.write_export(&snapshot, pinned, out).inspect_err(|error| {
             if let ExportError::Message(error) = error {
                 self.note_failed_read(error);
             }
@@ -126,11 +148,12 @@ impl Shard {
         out: &mut dyn Write,
     ) -> Result<(), ExportError> {
         if self.is_poisoned() {
-            return Err(std::io::Error::other("a write has panicked: open the store again").into());
+            return Err(io::Error::other("a write has panicked: open the store again").into());
         }
         let mut sections = SectionWriter::new(out, FILE_KIND)?;
         write_header(&mut sections, &snapshot.header)?;
         for bucket in 0..USER_BUCKETS {
+            check_not_abandoned(snapshot)?;
             for UserSection { users, messages } in encode_bucket(snapshot, bucket) {
                 sections.write(USERS, &users)?;
                 self.write_records(&mut sections, pinned, &messages)?;
@@ -139,7 +162,7 @@ impl Shard {
         write_values(
             &mut sections,
             &snapshot.values,
-            || Ok(()),
+            || check_not_abandoned(snapshot),
             |record, location, out| {
                 let nowhere = FileLocation { file: 0, offset: 0, ..location };
                 record.with_location(nowhere).encode(out);
@@ -147,10 +170,11 @@ impl Shard {
                 Ok::<_, ExportError>(())
             },
         )?;
+        check_not_abandoned(snapshot)?;
         write_dedup(&mut sections, &snapshot.dedup)?;
         snapshot.revocations.encode(|part| sections.write(REVOCATIONS, part))?;
         snapshot.access.encode(|part| sections.write(ACCESS, part))?;
-        snapshot.marks.encode(|part| sections.write(MARKS, part))?;
+        snapshot.encode_marks(|part| sections.write(MARKS, part))?;
         snapshot.primary_logins.encode(|part| sections.write(PRIMARY_LOGINS, part))?;
         write_meta(&mut sections, &snapshot.meta)?;
         Ok(sections.finish()?)
@@ -201,6 +225,15 @@ impl Shard {
         }
         Ok(())
     }
+}
+
+fn check_not_abandoned(snapshot: &StateSnapshot) -> Result<(), ExportError> {
+    if !snapshot.is_abandoned() {
+        return Ok(());
+    }
+    let reason = "the memory has no room for the data that has changed meanwhile: \
+                  try again with a faster receiver, or with fewer writes";
+    Err(io::Error::new(io::ErrorKind::Interrupted, reason).into())
 }
 
 /// The log entries and body files that stay readable for an export.

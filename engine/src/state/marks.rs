@@ -24,19 +24,24 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::Arc,
+    ops::Bound,
+    sync::{Arc, Weak},
 };
 
 use bytes::{BufMut, Bytes, BytesMut};
+use parking_lot::{Mutex, RwLock};
 
 use crate::{
+    budget::pause_if_due,
     codec::{ByteReader, DecodeError},
     command::{CommandStatus, MarkId},
     limits::{MARK_LIFE_MS, MARKS_MAX},
 };
 
-/// A change during a snapshot copies one bucket.
+/// Files and the state's hash have one part for each bucket.
 const BUCKETS: usize = 64;
+/// A snapshot reads this many marks under one lock.
+const MARKS_PER_READ: usize = 1_024;
 /// The id, the position, the time, the status and two numbers.
 const ENCODED_MARK_BYTES: u64 = 16 + 8 + 8 + 1 + 2 * 8;
 /// One entry forgets at most this many expired marks, so that it stays short.
@@ -64,14 +69,13 @@ impl Mark {
     }
 }
 
-/// The marks by their ids. A clone is cheap, and is a snapshot.
-#[derive(Clone, Debug)]
-pub(crate) struct MarkBuckets([Arc<BTreeMap<MarkId, Mark>>; BUCKETS]);
+/// The marks by their ids.
+#[derive(Debug)]
+pub(crate) struct MarkBuckets([BTreeMap<MarkId, Mark>; BUCKETS]);
 
 impl Default for MarkBuckets {
     fn default() -> Self {
-        let empty = Arc::new(BTreeMap::new());
-        Self(std::array::from_fn(|_| empty.clone()))
+        Self([const { BTreeMap::new() }; BUCKETS])
     }
 }
 
@@ -85,26 +89,7 @@ impl MarkBuckets {
     }
 
     fn bucket_mut(&mut self, id: MarkId) -> &mut BTreeMap<MarkId, Mark> {
-        Arc::make_mut(&mut self.0[Self::index_of(id)])
-    }
-
-    /// Passes each bucket that has marks to `write`. So a group without marks has the files and the
-    /// hash of format 9.
-    pub(crate) fn encode<E>(&self, mut write: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
-        let mut out = BytesMut::new();
-        for bucket in self.0.iter().filter(|bucket| !bucket.is_empty()) {
-            out.clear();
-            for (id, mark) in bucket.iter() {
-                out.put_slice(&id.0);
-                out.put_u64_le(mark.position);
-                out.put_u64_le(mark.at_ms);
-                out.put_u8(mark.status.to_u8());
-                out.put_u64_le(mark.numbers[0]);
-                out.put_u64_le(mark.numbers[1]);
-            }
-            write(&out)?;
-        }
-        Ok(())
+        &mut self.0[Self::index_of(id)]
     }
 
     /// Adds the marks of one encoded bucket. No position may be above `last_position`.
@@ -127,12 +112,70 @@ impl MarkBuckets {
     }
 }
 
+/// The marks as of one entry. It copies none: a mark never changes, and a later one has a higher position.
+#[derive(Debug)]
+pub(super) struct MarkSnapshot {
+    last_position: u64,
+    /// The marks that have left the table since the snapshot began. Lock order: the table first.
+    forgotten: Arc<Mutex<MarkBuckets>>,
+}
+
+impl MarkSnapshot {
+    /// Passes each bucket that has marks to `write`. So a group without marks has the files and the
+    /// hash of format 9.
+    pub(super) fn encode<E>(
+        &self,
+        table: &RwLock<CallMarks>,
+        mut write: impl FnMut(&[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let mut out = BytesMut::new();
+        for bucket in 0..BUCKETS {
+            out.clear();
+            for (id, mark) in self.read_bucket(table, bucket) {
+                out.put_slice(&id.0);
+                out.put_u64_le(mark.position);
+                out.put_u64_le(mark.at_ms);
+                out.put_u8(mark.status.to_u8());
+                out.put_u64_le(mark.numbers[0]);
+                out.put_u64_le(mark.numbers[1]);
+            }
+            if !out.is_empty() {
+                write(&out)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The result is ascending by id.
+    fn read_bucket(&self, table: &RwLock<CallMarks>, bucket: usize) -> Vec<(MarkId, Mark)> {
+        let mut marks = Vec::new();
+        let mut start = Bound::Unbounded;
+        loop {
+            pause_if_due();
+            let count_before = marks.len();
+            let table = table.read();
+            let piece = table.by_id.0[bucket].range((start, Bound::Unbounded)).take(MARKS_PER_READ);
+            marks.extend(piece.map(|(id, mark)| (*id, *mark)));
+            let Some((last_id, _)) = marks[count_before..].last() else { break };
+            start = Bound::Excluded(*last_id);
+        }
+        marks.extend(self.forgotten.lock().0[bucket].iter().map(|(id, mark)| (*id, *mark)));
+        marks.retain(|(_, mark)| mark.position <= self.last_position);
+        marks.sort_by_key(|(id, _)| *id);
+        // A mark may have been forgotten after it was read.
+        marks.dedup_by_key(|(id, _)| *id);
+        marks
+    }
+}
+
 /// The marks of one group.
 #[derive(Debug, Default)]
 pub(crate) struct CallMarks {
     by_id: MarkBuckets,
     /// Oldest first.
     by_age: VecDeque<MarkId>,
+    /// The last position and the forgotten marks of each [`MarkSnapshot`].
+    snapshots: Vec<(u64, Weak<Mutex<MarkBuckets>>)>,
 }
 
 impl CallMarks {
@@ -141,11 +184,16 @@ impl CallMarks {
         let mut by_position = Vec::from_iter(marks.map(|(id, mark)| (mark.position, *id)));
         by_position.sort_unstable();
         let by_age = by_position.into_iter().map(|(_, id)| id).collect();
-        Self { by_id, by_age }
+        Self { by_id, by_age, snapshots: Vec::new() }
     }
 
-    pub(crate) fn snapshot(&self) -> MarkBuckets {
-        self.by_id.clone()
+    pub(super) fn begin_snapshot(&mut self) -> MarkSnapshot {
+        let newest = self.by_age.back().and_then(|id| self.get(*id));
+        let last_position = newest.map_or(0, |mark| mark.position);
+        let forgotten = Arc::default();
+        self.snapshots.retain(|(_, forgotten)| forgotten.strong_count() > 0);
+        self.snapshots.push((last_position, Arc::downgrade(&forgotten)));
+        MarkSnapshot { last_position, forgotten }
     }
 
     pub(crate) fn memory_bytes(&self) -> u64 {
@@ -153,7 +201,7 @@ impl CallMarks {
         (self.by_age.len() * TREE_BYTES_PER_MARK + queue_bytes) as u64
     }
 
-    /// The length of all parts that [`MarkBuckets::encode`] writes.
+    /// The length of all parts that [`MarkSnapshot::encode`] writes.
     pub(crate) fn encoded_len(&self) -> u64 {
         self.by_age.len() as u64 * ENCODED_MARK_BYTES
     }
@@ -206,7 +254,14 @@ impl CallMarks {
 
     fn forget_oldest(&mut self) {
         let Some(id) = self.by_age.pop_front() else { return };
-        self.by_id.bucket_mut(id).remove(&id);
+        let Some(mark) = self.by_id.bucket_mut(id).remove(&id) else { return };
+        for (last_position, forgotten) in &self.snapshots {
+            if mark.position <= *last_position
+                && let Some(forgotten) = forgotten.upgrade()
+            {
+                forgotten.lock().bucket_mut(id).insert(id, mark);
+            }
+        }
         if self.by_age.len() <= self.by_age.capacity() / 8 {
             self.by_age.shrink_to(2 * self.by_age.len());
         }
@@ -236,12 +291,17 @@ mod tests {
         marks
     }
 
-    fn reload(marks: &CallMarks, last_position: u64) -> Result<CallMarks, DecodeError> {
+    fn encode(snapshot: &MarkSnapshot, table: &RwLock<CallMarks>) -> Vec<Bytes> {
         let mut parts = Vec::new();
-        let Ok(()) = marks.snapshot().encode::<Infallible>(|part| {
+        let Ok(()) = snapshot.encode::<Infallible>(table, |part| {
             parts.push(Bytes::copy_from_slice(part));
             Ok(())
         });
+        parts
+    }
+
+    fn reload(mut marks: CallMarks, last_position: u64) -> Result<CallMarks, DecodeError> {
+        let parts = encode(&marks.begin_snapshot(), &RwLock::new(marks));
         let mut buckets = MarkBuckets::default();
         for part in parts {
             buckets.decode(part, last_position)?;
@@ -251,7 +311,7 @@ mod tests {
 
     #[test]
     fn reloaded_marks_expire_oldest_first() {
-        let mut marks = reload(&marks_up_to(300), 300).unwrap();
+        let mut marks = reload(marks_up_to(300), 300).unwrap();
         marks.forget_expired(MARK_LIFE_MS + 100);
         for number in 1..=300 {
             assert_eq!(marks.get(id(number)).is_some(), number > 100);
@@ -263,15 +323,25 @@ mod tests {
 
     #[test]
     fn a_mark_after_the_last_entry_is_refused() {
-        assert!(reload(&marks_up_to(3), 2).is_err());
+        assert!(reload(marks_up_to(3), 2).is_err());
     }
 
     #[test]
     fn a_snapshot_does_not_see_later_changes() {
-        let mut marks = marks_up_to(1);
-        let snapshot = marks.snapshot();
-        marks.forget_expired(MARK_LIFE_MS + 1);
-        assert!(snapshot.get(id(1)).is_some());
+        let count = (BUCKETS * MARKS_PER_READ + 9_000) as u64;
+        let table = RwLock::new(marks_up_to(count));
+        let snapshot = table.write().begin_snapshot();
+        let before = encode(&snapshot, &table);
+        let encoded_len: usize = before.iter().map(Bytes::len).sum();
+        assert_eq!(encoded_len as u64, count * ENCODED_MARK_BYTES);
+
+        table.write().forget_expired(MARK_LIFE_MS + 100);
+        let later = Mark { position: count + 1, ..table.read().get(id(count)).unwrap() };
+        table.write().insert(id(1), later);
+        table.write().insert(id(count + 1), later);
+        assert!(encode(&snapshot, &table) == before);
+        let kept: usize = snapshot.forgotten.lock().0.iter().map(BTreeMap::len).sum();
+        assert_eq!(kept, 100);
     }
 
     #[test]

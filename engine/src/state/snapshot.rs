@@ -13,18 +13,24 @@
 //! Rejected alternatives:
 //! - Copy a whole bucket at its first change. The writer would wait for thousands of users, and a
 //!   busy shard would hold most of its state twice.
-//! - Keep the copies encoded. They would have to be decoded again when their bodies move.
 //! - Fork the process. That is unsafe with threads, and doubles the pages that are written
 //!   meanwhile.
 
-use std::{convert::Infallible, sync::Arc};
+use std::{
+    convert::Infallible,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use bytes::{BufMut, BytesMut};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::{
-    AccessTable, GroupHeader, MarkBuckets, MetaState, PrimaryLogins, ReplicatedState,
-    RevocationList, ValueSnapshot,
+    AccessTable, GroupHeader, MetaState, PrimaryLogins, ReplicatedState, RevocationList,
+    ValueSnapshot,
+    marks::MarkSnapshot,
     messaging::{
         dedup::{DedupWindow, encode_dedup},
         user_map::SnapshotCopies,
@@ -43,13 +49,14 @@ pub(crate) struct StateSnapshot {
     pub(crate) revocations: RevocationList,
     pub(crate) access: AccessTable,
     pub(crate) primary_logins: PrimaryLogins,
-    pub(crate) marks: MarkBuckets,
     pub(crate) values: ValueSnapshot,
     pub(crate) meta: Arc<MetaState>,
     /// Number of users.
     pub(crate) users: u64,
     state: Arc<ReplicatedState>,
     copies: Arc<SnapshotCopies>,
+    marks: MarkSnapshot,
+    is_abandoned: AtomicBool,
 }
 
 impl StateSnapshot {
@@ -58,7 +65,7 @@ impl StateSnapshot {
         let dedup = state.dedup.lock().window();
         let meta = Arc::clone(&state.meta.read());
         let primary_logins = state.primary_logins.read().clone();
-        let marks = state.marks.read().snapshot();
+        let marks = state.marks.write().begin_snapshot();
         Self {
             header: state.header(),
             dedup,
@@ -71,6 +78,7 @@ impl StateSnapshot {
             users: state.stats().users,
             copies: state.users.snapshots().begin(),
             state: Arc::clone(state),
+            is_abandoned: AtomicBool::new(false),
         }
     }
 
@@ -87,7 +95,7 @@ impl StateSnapshot {
             let Some(users) = users else { return };
             let mut record = UserRecord::default();
             users.for_each(|name, user| {
-                if !copies.contains_key(name) {
+                if !copies.contains(name) {
                     user.read_into(&mut record);
                     visit(name, &record);
                 }
@@ -95,11 +103,36 @@ impl StateSnapshot {
         });
         // The copies belong to this snapshot alone, so they are visited without the lock of the
         // bucket.
-        for (name, user) in copies.into_iter().flatten() {
-            if let Some(user) = user {
-                visit(&name, &user);
-            }
+        if let Some(copies) = copies {
+            copies.for_each(visit);
         }
+    }
+
+    /// Passes the marks to `write`, in parts that can each be decoded alone.
+    pub(crate) fn encode_marks<E>(
+        &self,
+        write: impl FnMut(&[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.marks.encode(&self.state.marks, write)
+    }
+
+    /// The memory of the users and values that have changed, and that the reader has not reached.
+    pub(crate) fn copied_bytes(&self) -> u64 {
+        self.copies.memory_bytes() + self.values.replaced_bytes()
+    }
+
+    /// Frees the copies, and makes no further ones. The reader then misses users and values, so it must
+    /// ask [`Self::is_abandoned`] before it uses what it has read.
+    pub(crate) fn abandon(&self) {
+        self.is_abandoned.store(true, Ordering::SeqCst);
+        for bucket in 0..USER_BUCKETS {
+            self.copies.take_bucket(bucket);
+        }
+        self.values.abandon();
+    }
+
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.is_abandoned.load(Ordering::SeqCst)
     }
 }
 
@@ -150,7 +183,7 @@ impl StateSnapshot {
             Ok::<_, Infallible>(())
         };
         let Ok(()) = self.access.encode(&mut add_part);
-        let Ok(()) = self.marks.encode(&mut add_part);
+        let Ok(()) = self.encode_marks(&mut add_part);
         let Ok(()) = self.primary_logins.encode(&mut add_part);
         hasher.update(&buffer);
         hasher.digest128()
@@ -199,6 +232,28 @@ mod tests {
             let tail = user.devices.first().map_or(0, |device| device.mailbox.tail());
             assert!(seen.insert(Bytes::copy_from_slice(name), tail).is_none(), "seen twice");
         });
+    }
+
+    #[test]
+    fn copies_take_about_the_memory_of_their_users() {
+        let state = Arc::new(ReplicatedState::new(GroupHeader::new(1)));
+        let users = 20 * USER_BUCKETS as u64;
+        let add_messages = |seq| {
+            for number in 0..users {
+                state.users.write(&number.to_le_bytes(), |user| {
+                    let message = QueuedMessage::for_test(seq, seq - 1);
+                    user.device_or_insert(1).change_mailbox(|mailbox| mailbox.push(message));
+                });
+            }
+        };
+        add_messages(1);
+        let snapshot = StateSnapshot::new(&state);
+        add_messages(2);
+        let bytes_per_user = snapshot.copied_bytes() / users;
+        assert!((60..150).contains(&bytes_per_user), "{bytes_per_user}");
+        snapshot.abandon();
+        add_messages(3);
+        assert_eq!(snapshot.copied_bytes(), 0);
     }
 
     proptest! {

@@ -81,7 +81,7 @@ impl StoreUpkeep {
     }
 
     fn check_surroundings(&self) {
-        self.sample_memory();
+        self.shard.abandon_outgrown_exports(self.sample_memory());
         self.file_watch.run_round();
     }
 
@@ -103,7 +103,9 @@ impl StoreUpkeep {
     }
 
     fn sample_memory(&self) -> MemorySample {
-        self.committer.memory_limit.follow_machine(self.shard.memory())
+        let sample = self.committer.memory_limit.follow_machine(self.shard.memory());
+        self.committer.log.fit_cache_to(sample.machine_bytes);
+        sample
     }
 
     fn defragment_if_due(&self, is_stopping: impl Fn() -> bool) {

@@ -24,6 +24,7 @@ mod resumed_tabs;
 mod revocations;
 mod shard_model;
 mod shared_bodies;
+mod slow_exports;
 mod splits;
 mod state_memory;
 mod steps;

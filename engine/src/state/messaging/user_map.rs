@@ -54,6 +54,7 @@ mod revoked_sessions;
 mod session_index;
 #[cfg(test)]
 mod tests;
+mod user_copies;
 mod user_view;
 mod user_writer;
 

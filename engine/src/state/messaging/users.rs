@@ -15,6 +15,6 @@ pub(crate) use encode::{
 };
 pub(crate) use mailbox::{Mailbox, MailboxUsage};
 pub(crate) use packing::{pack_buffer, put_bytes, put_field, put_number, take_bytes, take_number};
-pub(crate) use queued_message::{MessageLocation, QueuedMessage};
+pub(crate) use queued_message::{MessageLocation, PackedLocation, QueuedMessage};
 pub use user_record::SessionRecord;
 pub(crate) use user_record::{DeviceRecord, LiveRecord, StoredDeviceList, UserRecord, UserTotals};

@@ -69,6 +69,17 @@ impl ValueSnapshot {
         self.state.table.lock().snapshots[self.number].slows_writers = true;
     }
 
+    pub(crate) fn replaced_bytes(&self) -> u64 {
+        self.state.table.lock().snapshots[self.number].replaced_bytes
+    }
+
+    /// Frees the replaced records. The snapshot then yields and keeps no further one.
+    pub(crate) fn abandon(&self) {
+        let progress = std::mem::take(&mut self.state.table.lock().snapshots[self.number]);
+        // Its records are freed without the lock.
+        drop(progress);
+    }
+
     /// True if writers should wait for a snapshot of `state`.
     pub(crate) fn is_any_outrun(state: &ValueState) -> bool {
         let table = state.table.lock();

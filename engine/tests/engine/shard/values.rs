@@ -1,6 +1,6 @@
 //! Values on replicas: against a model, with repeated requests, and while a snapshot is written.
 
-use std::{collections::BTreeMap, io::Write};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use switchboard_engine::{
@@ -14,7 +14,10 @@ use switchboard_engine::{
     },
 };
 
-use super::support::{LogDriver, TestReplica, id};
+use super::{
+    slow_exports::InterruptedOutput,
+    support::{LogDriver, TestReplica, id},
+};
 
 const PURGING: ShardOptions = ShardOptions { purge_after_checkpoint: true };
 
@@ -216,20 +219,6 @@ fn values_that_expire_together_are_hidden_at_once_and_freed_in_small_steps() {
         assert_eq!(replica.shard.has_expiry_backlog(driver.now_ms), left > 256);
     }
     assert_eq!(replica.shard.next_due_ms(), None);
-}
-
-/// Calls a function before each write.
-struct InterruptedOutput<F>(Vec<u8>, F);
-
-impl<F: FnMut()> Write for InterruptedOutput<F> {
-    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        self.1();
-        self.0.write(bytes)
-    }
-
-    fn flush(&mut self) -> std::io::Result<()> {
-        Ok(())
-    }
 }
 
 #[test]

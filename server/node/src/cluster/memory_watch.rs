@@ -264,6 +264,7 @@ impl MemoryWatch {
                 sleep(MEMORY_CHECK_INTERVAL).await;
                 // These files are in the system's memory, so reading them waits for no disk.
                 self.sample_own_memory();
+                self.abandon_outgrown_exports();
                 self.tick_full_shards();
             }
         };
@@ -290,6 +291,7 @@ impl MemoryWatch {
             Vec::from_iter(self.replicas.shard_replicas().iter().map(|it| it.shard().memory()));
         let stored: StateMemory = replicas.iter().copied().sum();
         let sample = self.machine.sample(stored.total(), stored.values);
+        self.replicas.raft().log().fit_cache_to(sample.machine_bytes);
         let mut own = self.own.lock();
         let is_exhausted = own.add_sample(sample, Instant::now());
         own.lows.add_sample(stored, Instant::now());
@@ -310,6 +312,13 @@ impl MemoryWatch {
 
     fn divide_memory(&self) -> Arc<MemoryShares> {
         self.replicas.memory.divide(self.replicas.raft())
+    }
+
+    fn abandon_outgrown_exports(&self) {
+        let own = self.own.lock().sample;
+        for replica in self.replicas.shard_replicas() {
+            replica.shard().abandon_outgrown_exports(own);
+        }
     }
 
     /// Only an entry forgets old message ids, and a full shard may get none.

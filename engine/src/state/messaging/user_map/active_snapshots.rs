@@ -3,24 +3,15 @@
 //! Invariant: a writer calls [`ActiveSnapshots::copy_before_change`] under the lock of the user's
 //! bucket, before it changes the user. A snapshot visits a bucket under the same lock.
 
-use std::{
-    collections::HashMap,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering},
 };
 
-use bytes::Bytes;
-use foldhash::fast::FixedState;
 use parking_lot::Mutex;
 
-use super::user_view::UserView;
+use super::{user_copies::UserCopies, user_view::UserView};
 use crate::{limits::USER_BUCKETS, state::messaging::users::UserRecord};
-
-/// Users by name, as they were when a snapshot began. `None` means that the user had no record.
-/// The boxes keep the table small, because writers grow it and search it.
-pub(crate) type UserCopies = HashMap<Bytes, Option<Box<UserRecord<'static>>>, FixedState>;
 
 /// The snapshots that have begun and not ended.
 #[derive(Debug, Default)]
@@ -83,10 +74,19 @@ impl SnapshotCopies {
     fn copy_user(&self, bucket: usize, name: &[u8], user: UserView<'_>) {
         let Some(bucket) = self.buckets.get(bucket) else { return };
         if let Some(copies) = bucket.lock().as_mut()
-            && !copies.contains_key(name)
+            && !copies.contains(name)
         {
-            copies.insert(Bytes::copy_from_slice(name), user.to_record().map(Box::new));
+            let mut record = UserRecord::default();
+            user.read_into(&mut record);
+            copies.insert(name, &record);
         }
+    }
+
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        let of_bucket = |bucket: &Mutex<Option<UserCopies>>| {
+            bucket.lock().as_ref().map_or(0, UserCopies::memory_bytes)
+        };
+        self.buckets.iter().map(of_bucket).sum::<usize>() as u64
     }
 
     /// Removes and returns the copies of a bucket, when the snapshot visits it. From then on, no

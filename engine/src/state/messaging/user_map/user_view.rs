@@ -154,6 +154,7 @@ impl<'a> UserView<'a> {
     }
 
     /// Copies all data of the user. `None` if the user has no record.
+    #[cfg(test)]
     pub(crate) fn to_record(self) -> Option<UserRecord<'static>> {
         let mut user = UserRecord::default();
         user.devices.reserve_exact(self.devices().len());

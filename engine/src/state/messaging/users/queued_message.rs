@@ -60,6 +60,13 @@ pub(crate) enum MessageLocation {
     Expired,
 }
 
+/// A [`MessageLocation`] in half of its size. It is valid only for the message that it was taken from.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PackedLocation {
+    file: u32,
+    offset: u32,
+}
+
 /// The fields of a [`QueuedMessage`], unpacked.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MessageFields {
@@ -204,6 +211,15 @@ impl QueuedMessage {
             self.file = file;
             self.offset = offset;
         }
+    }
+
+    pub(crate) fn packed_location(&self) -> PackedLocation {
+        PackedLocation { file: self.file, offset: self.offset }
+    }
+
+    pub(crate) fn set_packed_location(&mut self, location: PackedLocation) {
+        self.file = location.file;
+        self.offset = location.offset;
     }
 
     /// The tail of the mailbox when this message was enqueued; 0 if the mailbox was empty.

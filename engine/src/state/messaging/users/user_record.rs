@@ -93,6 +93,7 @@ impl DeviceRecord<'_> {
         self.mailbox.to_mut().iter_mut().chain(self.keys.iter_mut().map(|keys| &mut keys.record))
     }
 
+    #[cfg(test)]
     fn into_owned(self) -> DeviceRecord<'static> {
         DeviceRecord {
             number: self.number,
@@ -162,6 +163,7 @@ impl UserRecord<'_> {
         })
     }
 
+    #[cfg(test)]
     pub(crate) fn into_owned(self) -> UserRecord<'static> {
         UserRecord {
             devices: self.devices.into_iter().map(DeviceRecord::into_owned).collect(),
