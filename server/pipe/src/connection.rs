@@ -5,8 +5,9 @@
 //! A connection has one batch of sends in flight, so no send can overtake a failed one. The price
 //! is that a shard without a leader also delays the connection's messages to other shards.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{future::poll_fn, sync::Arc};
 
+use foldhash::HashMap;
 use futures::{StreamExt as _, stream::FuturesOrdered};
 use parking_lot::Mutex;
 use switchboard_engine::{
@@ -112,7 +113,7 @@ impl PipeConnection {
         // Deliveries come last: an ended connection gets none, and taking acks makes room for them.
         tokio::select! {
             biased;
-            end = connection.ended() => Err(end.into()),
+            end = poll_fn(|context| connection.poll_end(context)) => Err(end.into()),
             served = serve_lines => served.map(drop),
             Err(cause) = delivery.run() => Err(cause),
         }
@@ -155,19 +156,38 @@ impl PipeConnection {
         connection: &Connection,
         group: Vec<SendLine>,
     ) -> Result<(), FailureCause> {
-        let caller = PipeCaller::Connection(self.number);
+        // Most groups have one send, which needs no set of futures.
+        let group = match <[SendLine; 1]>::try_from(group) {
+            Ok([only]) => {
+                let (id, result) = send(connection, only).await;
+                return self.answer_send(connection, &id, result);
+            }
+            Err(several) => several,
+        };
         let mut sends: FuturesOrdered<_> =
             group.into_iter().map(|queued| send(connection, queued)).collect();
         while let Some((id, result)) = sends.next().await {
-            let answer = match result.map_err(FailureCause::from) {
-                Ok(outcome) => PipeEvent::sent(caller, &id, outcome),
-                Err(cause) if cause.needs_repeat() || connection.end_reason().is_some() => {
-                    return Err(connection.end_reason().map_or(cause, FailureCause::from));
-                }
-                Err(cause) => PipeEvent::failure(caller, Some(&id.as_given), cause),
-            };
-            self.output.push(&answer);
+            self.answer_send(connection, &id, result)?;
         }
+        Ok(())
+    }
+
+    /// Fails, and writes no answer, if the device has to repeat the message on a new connection.
+    fn answer_send(
+        &self,
+        connection: &Connection,
+        id: &PipeMessageId,
+        result: Result<SendOutcome, DirectoryError>,
+    ) -> Result<(), FailureCause> {
+        let caller = PipeCaller::Connection(self.number);
+        let answer = match result.map_err(FailureCause::from) {
+            Ok(outcome) => PipeEvent::sent(caller, id, outcome),
+            Err(cause) if cause.needs_repeat() || connection.end_reason().is_some() => {
+                return Err(connection.end_reason().map_or(cause, FailureCause::from));
+            }
+            Err(cause) => PipeEvent::failure(caller, Some(&id.as_given), cause),
+        };
+        self.output.push(&answer);
         Ok(())
     }
 

@@ -49,9 +49,7 @@ impl MessageDelivery<'_> {
             if self.count_room() == 0 {
                 Box::pin(self.wait_for_refill()).await;
             }
-            if !self.connection.wait_for_mail().await? {
-                return Err(self.connection.ended().await.into());
-            }
+            self.connection.wait_for_mail().await?;
             Box::pin(self.deliver_page()).await?;
         }
     }

@@ -7,6 +7,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
+    task::{Context, Poll},
     time::{Duration, SystemTime},
 };
 
@@ -375,9 +376,15 @@ impl Connection {
 }
 
 /// The calls of a [`Connection`] for a caller that keeps its own window of unacknowledged messages.
+///
+/// One task makes all calls, with one waker. The end of the connection interrupts no wait, so that task
+/// also has to call [`Self::poll_end`].
 pub trait WindowedConnection {
-    /// Waits until [`Self::next_page`] may have messages. Returns false once the connection has ended.
-    fn wait_for_mail(&self) -> impl Future<Output = Result<bool, DirectoryError>> + Send;
+    /// Like [`Connection::ended`], and needs no memory.
+    fn poll_end(&self, context: &Context<'_>) -> Poll<ConnectionEnd>;
+
+    /// Waits until [`Self::next_page`] may have messages.
+    fn wait_for_mail(&self) -> impl Future<Output = Result<(), DirectoryError>> + Send;
 
     /// Makes at most one fetch, and returns all its messages.
     /// Acknowledge them by their seqs. If the future is dropped, the next call returns that fetch.
@@ -397,16 +404,23 @@ pub trait WindowedConnection {
 }
 
 impl WindowedConnection for Connection {
-    async fn wait_for_mail(&self) -> Result<bool, DirectoryError> {
-        let wait = async { self.reader.lock().await.wait_for_mail(&self.entry.signal).await };
-        Ok(self.read_unless_ended(pin!(wait)).await?.is_some())
+    fn poll_end(&self, context: &Context<'_>) -> Poll<ConnectionEnd> {
+        if self.directory().check_process().is_err() {
+            return Poll::Ready(ConnectionEnd::Closed);
+        }
+        self.entry.signal.poll_end(context)
+    }
+
+    async fn wait_for_mail(&self) -> Result<(), DirectoryError> {
+        self.reader.lock().await.wait_for_mail(&self.entry.signal).await
     }
 
     async fn next_page(&self, limits: PageLimits) -> Result<Vec<Message>, DirectoryError> {
-        let read =
-            async { self.reader.lock().await.read_page(self.mailbox_source(), limits).await };
-        let page = self.read_unless_ended(pin!(read)).await?.unwrap_or_default();
-        Ok(page.into_iter().map(|stored| self.hand_out(stored)).collect())
+        self.check_open()?;
+        let page = self.reader.lock().await.read_page(self.mailbox_source(), limits).await;
+        // A fetch that was in flight at a revocation can have later messages.
+        self.check_open()?;
+        Ok(page?.into_iter().map(|stored| self.hand_out(stored)).collect())
     }
 
     async fn ack_seqs(

@@ -9,14 +9,16 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    future::poll_fn,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
+    task::{Context, Poll, Waker},
 };
 
 use event_listener::Event;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{
     error::{ConnectionEnd, DirectoryError},
@@ -97,9 +99,27 @@ struct SessionNews {
     has_gap: bool,
     /// The epoch up to which sessions have ended, and why.
     end: Option<(u64, ConnectionEnd)>,
+    /// Only one task at a time reads a mailbox, so a message needs no list of listeners.
+    reader: Option<Waker>,
+}
+
+/// Releases the lock first, because the reader takes it next.
+fn wake_reader(mut news: MutexGuard<'_, SessionNews>) {
+    let reader = news.reader.take();
+    drop(news);
+    if let Some(reader) = reader {
+        reader.wake();
+    }
 }
 
 impl SessionNews {
+    fn register_reader(&mut self, context: &Context<'_>) {
+        match &mut self.reader {
+            Some(reader) => reader.clone_from(context.waker()),
+            None => self.reader = Some(context.waker().clone()),
+        }
+    }
+
     fn announce(&mut self, seq: u64) {
         self.has_announcement = true;
         self.position = self.position.max(seq);
@@ -135,7 +155,8 @@ pub struct ConnectionSignal {
     id: u64,
     /// The lock is held to read or change a few fields.
     news: Mutex<SessionNews>,
-    changed: Event,
+    /// Notified when the session may have ended.
+    ending: Event,
 }
 
 impl ConnectionSignal {
@@ -178,8 +199,9 @@ impl ConnectionSignal {
     }
 
     fn announce(&self, seq: u64) {
-        self.news.lock().announce(seq);
-        self.changed.notify(usize::MAX);
+        let mut news = self.news.lock();
+        news.announce(seq);
+        wake_reader(news);
     }
 
     /// Like a [`SessionChange::Message`], with the message that the session's mailbox has stored.
@@ -196,8 +218,7 @@ impl ConnectionSignal {
             }
         }
         news.announce(seq);
-        drop(news);
-        self.changed.notify(usize::MAX);
+        wake_reader(news);
     }
 
     /// Makes the connection fetch.
@@ -205,8 +226,7 @@ impl ConnectionSignal {
         let mut news = self.news.lock();
         news.has_mail = true;
         news.position = news.position.max(position);
-        drop(news);
-        self.changed.notify(usize::MAX);
+        wake_reader(news);
     }
 
     /// The first reason stays: a revoked session is released afterwards.
@@ -216,8 +236,8 @@ impl ConnectionSignal {
         if is_later && news.end_reason().is_none() {
             news.end = Some((epoch, reason));
         }
-        drop(news);
-        self.changed.notify(usize::MAX);
+        wake_reader(news);
+        self.ending.notify(usize::MAX);
     }
 
     pub fn end_reason(&self) -> Option<ConnectionEnd> {
@@ -225,17 +245,31 @@ impl ConnectionSignal {
     }
 
     pub(super) async fn wait_for_end(&self) -> ConnectionEnd {
-        wait_for(&self.changed, || self.end_reason()).await
+        wait_for(&self.ending, || self.end_reason()).await
     }
 
-    /// Waits until the mailbox may have a message after `last_seq`.
+    /// Like [`Self::wait_for_end`], for the task that calls [`Self::wait_for_mail`].
+    pub(super) fn poll_end(&self, context: &Context<'_>) -> Poll<ConnectionEnd> {
+        let mut news = self.news.lock();
+        if let Some(reason) = news.end_reason() {
+            return Poll::Ready(reason);
+        }
+        news.register_reader(context);
+        Poll::Pending
+    }
+
+    /// Waits until the mailbox may have a message after `last_seq`. One task at a time may wait.
     pub(super) async fn wait_for_mail(&self, last_seq: u64) {
-        let check = || {
+        let check = poll_fn(move |context| {
             let mut news = self.news.lock();
             news.note_handed_out(last_seq);
-            (news.has_mail || news.has_announcement).then_some(())
-        };
-        wait_for(&self.changed, check).await;
+            if news.has_mail || news.has_announcement {
+                return Poll::Ready(());
+            }
+            news.register_reader(context);
+            Poll::Pending
+        });
+        check.await;
     }
 
     /// Call this after [`Self::wait_for_mail`], while no fetch or page is pending. The caller has to hand
@@ -281,7 +315,7 @@ impl ConnectionTable {
     pub(super) fn add(&self) -> Result<Arc<ConnectionSignal>, DirectoryError> {
         let id = NEXT_CONNECTION_ID.fetch_add(1, Ordering::Relaxed);
         let signal =
-            Arc::new(ConnectionSignal { id, news: Mutex::default(), changed: Event::new() });
+            Arc::new(ConnectionSignal { id, news: Mutex::default(), ending: Event::new() });
         let mut signals = self.signals.lock();
         if self.is_closed() {
             return Err(DirectoryError::Closed);
