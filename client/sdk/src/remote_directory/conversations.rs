@@ -4,12 +4,14 @@
 //! store takes the messages of one request for one shard in their order.
 
 use std::{
-    collections::{HashMap, VecDeque},
-    mem, slice,
+    collections::VecDeque,
+    mem::{self, DropGuard},
+    slice,
     sync::Arc,
 };
 
 use bytes::Bytes;
+use foldhash::HashMap;
 use parking_lot::{Mutex, MutexGuard};
 use switchboard_api::{
     reasons,
@@ -62,19 +64,17 @@ impl ConversationQueues {
         Arc::new(Self { store, unsent: Mutex::default() })
     }
 
-    /// The message takes its place at the first poll.
+    /// The message takes its place at the first poll. Its batch and its repeats end with the client, so
+    /// the call itself does not watch for that.
     pub(super) async fn send(
         self: &Arc<Self>,
         conversation: Conversation,
         item: Item,
     ) -> Result<ItemResult, DirectoryError> {
         let (caller, result) = oneshot::channel();
-        let queued = self.push(conversation, UnsentMessage { item, caller });
-        let answered = async {
-            queued?;
-            result.await.unwrap_or_else(|_| Err(error::runtime_ended()))
-        };
-        self.store.finish_call(answered).await
+        let convert = |error| self.store.convert_error(error);
+        self.push(conversation, UnsentMessage { item, caller }).map_err(convert)?;
+        result.await.unwrap_or_else(|_| Err(error::runtime_ended())).map_err(convert)
     }
 
     fn push(
@@ -128,7 +128,7 @@ impl ConversationQueues {
             }
             Err((error, _)) => {
                 drop(unsent);
-                self.store.spawn(self.clone().repeat(conversation, vec![first], sent_at, error));
+                self.start_repeating(conversation, vec![first], sent_at, error);
             }
         }
     }
@@ -161,14 +161,32 @@ impl ConversationQueues {
             Ok(()) => self.send_waiting(unsent, conversation),
             Err(error) => {
                 drop(unsent);
-                self.store.spawn(self.clone().repeat(conversation, failed, sent_at, error));
+                self.start_repeating(conversation, failed, sent_at, error);
             }
         }
     }
 
+    /// Call this without the lock, because a runtime that has ended drops the task at once.
+    fn start_repeating(
+        self: &Arc<Self>,
+        conversation: Conversation,
+        failed: Vec<UnsentMessage>,
+        sent_at: Instant,
+        error: Error,
+    ) {
+        let fail_on_drop = DropGuard::new((self.clone(), conversation), |(this, conversation)| {
+            this.fail_conversation(&conversation, Vec::new(), &error::runtime_ended());
+        });
+        self.store.spawn(async move {
+            let (this, conversation) = &*fail_on_drop;
+            this.repeat(conversation.clone(), failed, sent_at, error).await;
+            DropGuard::dismiss(fail_on_drop);
+        });
+    }
+
     /// Repeats messages until all are answered. The conversation sends no others meanwhile.
     async fn repeat(
-        self: Arc<Self>,
+        self: &Arc<Self>,
         conversation: Conversation,
         failed: Vec<UnsentMessage>,
         sent_at: Instant,
@@ -179,18 +197,26 @@ impl ConversationQueues {
         let retries = Retries::until_deadline(&core.options, sent_at);
         let repeated = retries.repeat_after(error, || self.send_again(&conversation, &failed));
         let outcome = core.stop.run_until_cancelled(repeated).await;
+        match outcome.unwrap_or_else(|| Err(error::runtime_ended())) {
+            Ok(()) => self.send_waiting(self.unsent.lock(), conversation),
+            Err(error) => self.fail_conversation(&conversation, failed.into_inner(), &error),
+        }
+    }
 
+    /// The later messages fail too. They would overtake `failed`, which their callers repeat.
+    fn fail_conversation(
+        &self,
+        conversation: &Conversation,
+        failed: Vec<UnsentMessage>,
+        error: &Error,
+    ) {
         let mut unsent = self.unsent.lock();
-        let Err(error) = outcome.unwrap_or_else(|| Err(error::runtime_ended())) else {
-            return self.send_waiting(unsent, conversation);
-        };
-        // The later messages fail too. They would overtake these, which their callers repeat.
-        let later = unsent.by_conversation.remove(&conversation).unwrap_or_default().waiting;
+        let later = unsent.by_conversation.remove(conversation).unwrap_or_default().waiting;
         for message in &later {
             unsent.waiting_bytes -= EnqueueCall::item_bytes(&message.item);
         }
         drop(unsent);
-        for message in failed.into_inner().into_iter().chain(later) {
+        for message in failed.into_iter().chain(later) {
             let _ = message.caller.send(Err(error.clone()));
         }
     }

@@ -234,8 +234,11 @@ fn the_end_of_a_clients_runtime_ends_its_connections_and_fails_its_calls() {
     drop(brief);
     lasting.block_on(async {
         assert!(in_time(bob.next()).await.unwrap().is_none());
-        let sent = in_time(directory.send(("ann", 1), 1, "bob", "")).await;
-        assert!(matches!(sent, Err(DirectoryError::Closed)), "{sent:?}");
+        // The second message must not wait behind the first one.
+        for id in [1, 2] {
+            let sent = in_time(directory.send(("ann", 1), id, "bob", "")).await;
+            assert!(matches!(sent, Err(DirectoryError::Closed)), "{sent:?}");
+        }
         store.close().await.unwrap();
     });
     drop(bob);
