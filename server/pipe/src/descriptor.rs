@@ -6,6 +6,7 @@
 use std::{
     fs::File,
     io::{self, ErrorKind, Read as _, Write as _},
+    os::fd::AsFd,
 };
 
 use rustix::{
@@ -13,12 +14,29 @@ use rustix::{
     io::retry_on_intr,
 };
 
+#[cfg(target_os = "linux")]
+const CURRENT_OFFSET: u64 = u64::MAX;
+
 /// Blocks. Returns 0 at the end of the input.
 pub(crate) fn read(file: &File, buffer: &mut [u8]) -> io::Result<usize> {
     match call_when_ready(file, PollFlags::IN, |mut file| file.read(buffer)) {
         Err(error) if is_closed_by_parent(&error) => Ok(0),
         result => result,
     }
+}
+
+/// Like [`read`], and never blocks. Fails if the system or the descriptor has no such call.
+#[cfg(target_os = "linux")]
+pub(crate) fn try_read(input: impl AsFd, buffer: &mut [u8]) -> io::Result<usize> {
+    use rustix::io::{ReadWriteFlags, preadv2};
+
+    let mut buffers = [io::IoSliceMut::new(buffer)];
+    Ok(preadv2(input, &mut buffers, CURRENT_OFFSET, ReadWriteFlags::NOWAIT)?)
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn try_read(_input: impl AsFd, _buffer: &mut [u8]) -> io::Result<usize> {
+    Err(ErrorKind::Unsupported.into())
 }
 
 /// Blocks until it has written at least one byte, and returns the count.
@@ -35,7 +53,6 @@ pub(crate) fn write(file: &File, bytes: &[u8]) -> io::Result<usize> {
 pub(crate) fn try_write(file: &File, bytes: &[u8]) -> usize {
     use rustix::io::{ReadWriteFlags, pwritev2};
 
-    const CURRENT_OFFSET: u64 = u64::MAX;
     pwritev2(file, &[io::IoSlice::new(bytes)], CURRENT_OFFSET, ReadWriteFlags::NOWAIT).unwrap_or(0)
 }
 

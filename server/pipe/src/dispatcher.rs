@@ -14,7 +14,7 @@ use crate::{
     connection_queues::{AckFollowUp, ConnectionQueues},
     delayed_acks::DelayedAcks,
     inbox::TaskInbox,
-    input::InputReads,
+    input::PipeInput,
     limits::{CALL_BYTES, CONNECTIONS_MAX, UNFINISHED_BYTES_MAX},
     output::PipeOutput,
     protocol::{
@@ -74,13 +74,13 @@ impl LineDispatcher {
     /// has taken, and closes all connections. Fails if the input does, or if a task has panicked.
     pub(crate) async fn run(
         &mut self,
-        reads: InputReads,
+        input: PipeInput,
         stop: &CancellationToken,
     ) -> io::Result<()> {
         let delayed_acks = self.delayed_acks.clone();
         tokio::select! {
             biased;
-            served = self.serve_lines(reads, stop) => served?,
+            served = self.serve_lines(input, stop) => served?,
             never = unconstrained(delayed_acks.run()) => match never {},
         }
         self.finish_tasks().await
@@ -88,29 +88,28 @@ impl LineDispatcher {
 
     async fn serve_lines(
         &mut self,
-        mut reads: InputReads,
+        mut input: PipeInput,
         stop: &CancellationToken,
     ) -> io::Result<()> {
         let mut parser = LineParser::default();
-        // All reads that wait are parsed before a task runs, so their lines share commits and fetches.
+        // All input that waits is parsed before a task runs, so its lines share commits and fetches.
         loop {
-            let read = tokio::select! {
+            let mut unparsed = tokio::select! {
                 biased;
                 Some(finished) = unconstrained(self.tasks.join_next()) => {
                     finished?;
                     continue;
                 }
                 () = stop.cancelled() => break,
-                read = reads.recv() => read.transpose()?,
+                read = input.read() => read?,
             };
-            let Some(read) = read else {
+            if unparsed.is_empty() {
                 if let Some(line) = parser.finish_line() {
                     self.admit(line).await;
                 }
                 break;
-            };
-            let mut rest = read.as_slice();
-            while let Some(line) = parser.parse_next(&mut rest) {
+            }
+            while let Some(line) = parser.parse_next(&mut unparsed) {
                 self.admit(line).await;
             }
         }

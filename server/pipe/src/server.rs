@@ -9,7 +9,7 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::{
     dispatcher::LineDispatcher,
-    input,
+    input::PipeInput,
     limits::{STALL_TIMEOUT, WINDOW_DEFAULT},
     output::PipeOutput,
     protocol::event::PipeEvent,
@@ -75,7 +75,8 @@ impl PipeServer {
     /// The function blocks, so that the runtime's loop is compiled in this optimized crate.
     ///
     /// # Panics
-    /// If `runtime` has worker threads, on which calls would not begin in the order of their lines.
+    /// If `runtime` has worker threads, on which calls would not begin in the order of their lines, or if
+    /// it has no I/O driver.
     pub fn serve(
         self,
         runtime: &Runtime,
@@ -102,7 +103,7 @@ impl PipeServer {
         input: OwnedFd,
         output: OwnedFd,
     ) -> Result<(), PipeError> {
-        let reads = input::start_reading(input.into())?;
+        let input = PipeInput::open(input.into())?;
         let output = Arc::new(PipeOutput::new(output.into()));
         output.push(&PipeEvent::Ready);
         // As a task, the writer runs after all tasks that are ready, and finds their lines together.
@@ -115,7 +116,7 @@ impl PipeServer {
         let connections = dispatcher.connections();
         let has_connections = || !connections.lock().is_empty();
         let read_lines = async {
-            dispatcher.run(reads, &self.stop).await?;
+            dispatcher.run(input, &self.stop).await?;
             output.finish();
             Ok(())
         };
