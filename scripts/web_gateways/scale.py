@@ -17,6 +17,8 @@ USERS = [f"user-{number}" for number in range(10_000)]
 BACKLOG_MESSAGES = 27
 BACKLOG_TEXT = "x" * 4_000
 CHILD_GROWTH_MIB_MAX = 200
+# Each list takes two calls of its own. On a busy machine, 10,000 at once exceed their deadline.
+DEVICE_LISTS_IN_FLIGHT = 250
 
 
 class Child:
@@ -70,7 +72,10 @@ def count_stored(site: Site) -> tuple[int, int]:
 async def count_devices(back_end: Child) -> int:
     devices: list[Line] = []
     back_end.on_line = lambda line: devices.extend(line["devices"])
-    await back_end.call(({"type": "devices", "request": 1, "user": it} for it in USERS), "devices")
+    for first in range(0, len(USERS), DEVICE_LISTS_IN_FLIGHT):
+        users = USERS[first : first + DEVICE_LISTS_IN_FLIGHT]
+        lines = ({"type": "devices", "request": 1, "user": user} for user in users)
+        await back_end.call(lines, "devices")
     return len(devices)
 
 
