@@ -58,8 +58,8 @@ const CLAIM_DELAY_USUAL_MAX: Duration = Duration::from_millis(500);
 /// A store node, as one lane uses it.
 ///
 /// It has two connections, one for the streams and one for all other calls, so that
-/// a large page of messages does not delay the streams. Watches of sessions and values have further
-/// ones. Each connection is opened at its first use, and again after it breaks.
+/// a large page of messages does not delay the streams. Watches and the events of gateways have
+/// further ones. Each connection is opened at its first use, and again after it breaks.
 pub(crate) struct NodeClient {
     pub(crate) lane: Lane,
     pub(crate) health: Arc<ObservedHealth>,
@@ -68,6 +68,9 @@ pub(crate) struct NodeClient {
     enqueue_by_runtime: Option<RuntimeQueues>,
     pub(crate) locate: StreamQueue<LocateCall>,
     unary_calls: Arc<SharedConnection>,
+    /// A connection sends no ping while it receives data. So beside a stream of events, calls would not
+    /// notice a link that loses only the requests.
+    event_streams: SharedConnection,
     pub(crate) watches: WatchConnections,
     local: InProcessNetwork,
     /// Started by the first call.
@@ -166,6 +169,7 @@ impl NodeClient {
                 DriverOptions { local: InProcessNetwork::default(), ..driver },
             ),
             unary_calls,
+            event_streams: SharedConnection::new(endpoint.clone()),
             watches: WatchConnections::new(endpoint),
             local: options.local.clone(),
             unary_queues: OnceLock::new(),
@@ -205,6 +209,10 @@ impl NodeClient {
 
     pub(crate) fn gateway_events(&self) -> GatewayEventServiceClient<Channel> {
         GatewayEventServiceClient::new(self.unary_calls.channel())
+    }
+
+    pub(crate) fn gateway_event_streams(&self) -> GatewayEventServiceClient<Channel> {
+        GatewayEventServiceClient::new(self.event_streams.channel())
     }
 
     pub(crate) fn cluster(&self) -> ClusterServiceClient<Channel> {

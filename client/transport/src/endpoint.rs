@@ -49,9 +49,6 @@ pub struct KeepAlive {
 pub struct Endpoint {
     endpoint: tonic::transport::Endpoint,
     connect_timeout: Duration,
-    /// How long the other machine may leave sent bytes unacknowledged.
-    #[cfg_attr(not(any(target_os = "android", target_os = "linux")), expect(dead_code))]
-    send_timeout: Duration,
     credentials: Credentials,
     pipe: Option<PipeConnector>,
     check: Option<ConnectionCheck>,
@@ -76,8 +73,7 @@ pub fn endpoint(
         // count as its error.
         .http2_max_local_error_reset_streams(None);
     let credentials = credentials.clone();
-    let send_timeout = keep_alive.interval.saturating_add(keep_alive.timeout);
-    Ok(Endpoint { endpoint, connect_timeout, send_timeout, credentials, pipe: None, check: None })
+    Ok(Endpoint { endpoint, connect_timeout, credentials, pipe: None, check: None })
 }
 
 impl Endpoint {
@@ -153,10 +149,6 @@ impl Endpoint {
         tcp.set_nodelay(true);
         // The addresses of a host name share this time, so a silent one does not hide the others.
         tcp.set_connect_timeout(Some(self.connect_timeout));
-        // No ping is sent while a stream of events arrives. So pings miss a link that loses only the
-        // requests, as one does whose packets are too large for a router.
-        #[cfg(any(target_os = "android", target_os = "linux"))]
-        tcp.set_tcp_user_timeout(Some(self.send_timeout));
         tcp
     }
 
@@ -195,26 +187,5 @@ impl Service<Uri> for PipeConnector {
             server.send(server_end).await.map_err(|_| io::ErrorKind::ConnectionRefused)?;
             Ok(TokioIo::new(own_end))
         })
-    }
-}
-
-#[cfg(all(test, target_os = "linux"))]
-mod tests {
-    use socket2::SockRef;
-    use tokio::net::TcpListener;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn lost_requests_end_a_connection_as_soon_as_a_lost_ping_would() {
-        let second = Duration::from_secs(1);
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap().to_string();
-        let keep_alive = KeepAlive { interval: second, timeout: 2 * second };
-        let endpoint =
-            endpoint(&address, 60 * second, keep_alive, &Credentials::default()).unwrap();
-        let uri = format!("http://{address}").parse().unwrap();
-        let stream = endpoint.tcp_connector().call(uri).await.unwrap();
-        assert_eq!(SockRef::from(stream.inner()).tcp_user_timeout().unwrap(), Some(3 * second));
     }
 }

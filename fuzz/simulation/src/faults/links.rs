@@ -28,7 +28,9 @@ pub(super) async fn cut_two_nodes_apart(target: FaultTarget) {
 /// Either the requests or the answers of a client or a node still arrive.
 pub(super) async fn cut_one_direction(target: FaultTarget) {
     let peer = choose(&[target.client, target.other_node]);
-    cut(&[choose(&list_links(target.node, &[peer]))], target.duration).await;
+    let link = choose(&list_links(target.node, &[peer]));
+    tracing::info!("the packets from {} to {} are lost", link.from, link.to);
+    cut(&[link], target.duration).await;
 }
 
 /// The clients still reach the node.

@@ -103,10 +103,6 @@ impl Network {
         self.send_packet(id, Packet::Connect(address), now);
     }
 
-    pub(super) fn set_send_timeout(&mut self, id: SocketId, timeout: Option<Nanos>) {
-        self.sockets[id].send_timeout = timeout;
-    }
-
     pub(super) fn local_address(&self, id: SocketId) -> SocketAddrV4 {
         self.sockets[id].local
     }
@@ -237,7 +233,9 @@ impl Network {
     fn deliver_first(&mut self, id: SocketId, now: Nanos) -> Option<Nanos> {
         self.sockets[id].first_due()?;
         if self.is_cut_off_from_peer(id) {
-            return Some(self.drop_first(id, now));
+            let pause = &mut self.sockets[id].resend_pause;
+            *pause = (2 * *pause).clamp(RESEND_PAUSE_MIN, RESEND_PAUSE_MAX);
+            return Some(now + *pause);
         }
         match (self.sockets[id].pop_unsent()?, self.sockets[id].peer()) {
             (Packet::Connect(address), _) => self.establish(id, address),
@@ -251,18 +249,6 @@ impl Network {
         }
         let ends_burst = socket.resend_pause > 0 && self.random.one_in(BURST_PACKETS);
         if ends_burst { Some(now + BURST_PAUSE) } else { next_due }
-    }
-
-    /// Returns when the socket repeats the dropped packet.
-    fn drop_first(&mut self, id: SocketId, now: Nanos) -> Nanos {
-        let socket = &mut self.sockets[id];
-        if socket.send_deadline().is_some_and(|deadline| deadline <= now) {
-            socket.has_timed_out = true;
-            self.changed.push(id);
-        }
-        socket.resend_pause = (2 * socket.resend_pause).clamp(RESEND_PAUSE_MIN, RESEND_PAUSE_MAX);
-        let resend_at = now + socket.resend_pause;
-        resend_at.min(socket.send_deadline().unwrap_or(NEVER))
     }
 
     fn is_cut_off_from_peer(&self, id: SocketId) -> bool {
@@ -293,7 +279,6 @@ impl Network {
     fn receive(&mut self, id: SocketId, packet: Packet, now: Nanos) {
         let socket = &mut self.sockets[id];
         match packet {
-            Packet::Data(_) if socket.has_timed_out => self.send_reset(id, now),
             _ if socket.error().is_some() => {}
             Packet::Data(_) if socket.is_closed => self.send_reset(id, now),
             Packet::Data(bytes) => socket.received.extend(bytes),

@@ -169,7 +169,7 @@ impl<'a> EventSource<'a> {
         let shards = if self.count > 1 { vec![self.index] } else { Vec::new() };
         let request =
             WatchGatewayEventsRequest { gateway_id, incarnation, shards, accepts_messages: true };
-        let mut service = node.gateway_events();
+        let mut service = node.gateway_event_streams();
         match open_stream(self.core().attempt_timeout(), service.watch(request)).await {
             Ok(events) => Some(EventStream { node, events }),
             Err(status) => {

@@ -6,9 +6,9 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use libc::{sockaddr_in, socklen_t};
 
 use super::{fail, is_real, simulate};
+use crate::kernel::Errno;
 use crate::kernel::descriptors::ObjectKind;
 use crate::kernel::mode::is_simulated;
-use crate::kernel::{Errno, MILLISECOND};
 
 /// # Safety
 /// `address` must be a readable IPv4 address.
@@ -198,7 +198,7 @@ unsafe extern "C" fn getsockopt(
     })
 }
 
-/// Only `TCP_USER_TIMEOUT` has an effect. In particular, TCP sends no keepalive probes.
+/// Options have no effect. In particular, TCP sends no keepalive probes.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn setsockopt(
     descriptor: c_int,
@@ -210,15 +210,5 @@ unsafe extern "C" fn setsockopt(
     if is_real(descriptor) {
         return_real!(SYS_setsockopt, descriptor, level, name, value, size);
     }
-    if level != libc::IPPROTO_TCP || name != libc::TCP_USER_TIMEOUT {
-        return 0;
-    }
-    // SAFETY: the value of this option is a readable `unsigned int`.
-    let timeout_ms = unsafe { value.cast::<u32>().read_unaligned() };
-    let timeout = (timeout_ms > 0).then(|| u64::from(timeout_ms) * MILLISECOND);
-    simulate(|kernel| {
-        let socket = kernel.descriptors.find_socket(descriptor)?;
-        kernel.network.set_send_timeout(socket, timeout);
-        Ok(0)
-    })
+    0
 }

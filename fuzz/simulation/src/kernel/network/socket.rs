@@ -41,10 +41,6 @@ pub(super) struct Socket {
     pub(super) has_arrival: bool,
     /// The last pause before a dropped packet was repeated. 0 once the socket has caught up.
     pub(super) resend_pause: Nanos,
-    /// `TCP_USER_TIMEOUT`: how long a packet may stay undelivered.
-    pub(super) send_timeout: Option<Nanos>,
-    /// True if the send timeout has passed. The packets still arrive later, as through a proxy.
-    pub(super) has_timed_out: bool,
     /// The packets that have not arrived yet, each with the earliest time of its arrival.
     unsent: VecDeque<(Nanos, Packet)>,
     unsent_bytes: usize,
@@ -65,8 +61,6 @@ impl Socket {
             waits_for_window: false,
             has_arrival: false,
             resend_pause: 0,
-            send_timeout: None,
-            has_timed_out: false,
             unsent: VecDeque::new(),
             unsent_bytes: 0,
         }
@@ -77,24 +71,11 @@ impl Socket {
     }
 
     pub(super) fn error(&self) -> Option<Errno> {
-        match self.state {
-            SocketState::Failed(error) => Some(error),
-            _ if self.has_timed_out => Some(Errno(libc::ETIMEDOUT)),
-            _ => None,
-        }
-    }
-
-    /// When the send timeout passes, unless the first unsent packet arrives before.
-    pub(super) fn send_deadline(&self) -> Option<Nanos> {
-        if self.has_timed_out || self.is_closed {
-            return None;
-        }
-        Some(self.first_due()? + self.send_timeout?)
+        if let SocketState::Failed(error) = self.state { Some(error) } else { None }
     }
 
     pub(super) fn check_writable(&self) -> Result<(), Errno> {
         match self.state {
-            SocketState::Connected(_) if self.has_timed_out => Err(Errno(libc::ETIMEDOUT)),
             SocketState::Connected(_) if self.has_written_end => Err(Errno(libc::EPIPE)),
             SocketState::Connected(_) => Ok(()),
             SocketState::Connecting(_) => Err(Errno(libc::EAGAIN)),
