@@ -88,12 +88,22 @@ impl Shard {
     }
 
     /// An export goes at the pace of its reader, and keeps a copy of all that changes meanwhile. If the
-    /// `memory` has no room for these copies, this frees them and lets the export fail.
-    pub fn abandon_outgrown_exports(&self, memory: MemorySample) {
+    /// `memory` has no room for the copies of all `shards`, this frees the largest and lets their exports
+    /// fail.
+    pub fn abandon_outgrown_exports<'a>(
+        shards: impl IntoIterator<Item = &'a Self>,
+        memory: MemorySample,
+    ) {
         let Some(bytes_max) = memory.room_for_copies() else { return };
-        let exports = Vec::from_iter(self.exports.lock().iter().filter_map(Weak::upgrade));
+        let mut exports = Vec::new();
+        for shard in shards {
+            exports.extend(shard.exports.lock().iter().filter_map(Weak::upgrade));
+        }
+        exports.sort_by_cached_key(|export| export.copied_bytes());
+        let mut kept_bytes = 0;
         for export in exports {
-            if export.copied_bytes() > bytes_max {
+            kept_bytes += export.copied_bytes();
+            if kept_bytes > bytes_max {
                 export.abandon();
             }
         }
@@ -175,6 +185,7 @@ impl Shard {
         snapshot.revocations.encode(|part| sections.write(REVOCATIONS, part))?;
         snapshot.access.encode(|part| sections.write(ACCESS, part))?;
         snapshot.encode_marks(|part| sections.write(MARKS, part))?;
+        check_not_abandoned(snapshot)?;
         snapshot.primary_logins.encode(|part| sections.write(PRIMARY_LOGINS, part))?;
         write_meta(&mut sections, &snapshot.meta)?;
         Ok(sections.finish()?)

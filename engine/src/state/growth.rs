@@ -95,7 +95,7 @@ impl MemoryGauge {
     }
 
     /// `record_bytes` is the part of `used_bytes` that [`StateMemory::record_bytes`] counts. Only that
-    /// part uses up the last reserve, so the drain cannot take it away.
+    /// part uses up the last reserve, so receipts cannot take it away.
     ///
     /// [`StateMemory::record_bytes`]: super::StateMemory::record_bytes
     pub fn measure(

@@ -112,15 +112,30 @@ impl MarkBuckets {
     }
 }
 
-/// The marks as of one entry. It copies none: a mark never changes, and a later one has a higher position.
+/// The marks that have left the table since a snapshot began. `None` once the snapshot is abandoned.
+/// Lock order: the table first.
+type ForgottenMarks = Mutex<Option<MarkBuckets>>;
+
+/// The marks as of one entry. It copies only those that expire meanwhile: a mark never changes, and a
+/// later one has a higher position.
 #[derive(Debug)]
 pub(super) struct MarkSnapshot {
     last_position: u64,
-    /// The marks that have left the table since the snapshot began. Lock order: the table first.
-    forgotten: Arc<Mutex<MarkBuckets>>,
+    forgotten: Arc<ForgottenMarks>,
 }
 
 impl MarkSnapshot {
+    pub(super) fn forgotten_bytes(&self) -> u64 {
+        let forgotten = self.forgotten.lock();
+        let count: usize = forgotten.iter().flat_map(|it| &it.0).map(BTreeMap::len).sum();
+        (count * TREE_BYTES_PER_MARK) as u64
+    }
+
+    /// Frees the forgotten marks, and keeps no further ones.
+    pub(super) fn abandon(&self) {
+        *self.forgotten.lock() = None;
+    }
+
     /// Passes each bucket that has marks to `write`. So a group without marks has the files and the
     /// hash of format 9.
     pub(super) fn encode<E>(
@@ -159,7 +174,9 @@ impl MarkSnapshot {
             let Some((last_id, _)) = marks[count_before..].last() else { break };
             start = Bound::Excluded(*last_id);
         }
-        marks.extend(self.forgotten.lock().0[bucket].iter().map(|(id, mark)| (*id, *mark)));
+        if let Some(forgotten) = self.forgotten.lock().as_ref() {
+            marks.extend(forgotten.0[bucket].iter().map(|(id, mark)| (*id, *mark)));
+        }
         marks.retain(|(_, mark)| mark.position <= self.last_position);
         marks.sort_by_key(|(id, _)| *id);
         // A mark may have been forgotten after it was read.
@@ -175,7 +192,7 @@ pub(crate) struct CallMarks {
     /// Oldest first.
     by_age: VecDeque<MarkId>,
     /// The last position and the forgotten marks of each [`MarkSnapshot`].
-    snapshots: Vec<(u64, Weak<Mutex<MarkBuckets>>)>,
+    snapshots: Vec<(u64, Weak<ForgottenMarks>)>,
 }
 
 impl CallMarks {
@@ -190,7 +207,7 @@ impl CallMarks {
     pub(super) fn begin_snapshot(&mut self) -> MarkSnapshot {
         let newest = self.by_age.back().and_then(|id| self.get(*id));
         let last_position = newest.map_or(0, |mark| mark.position);
-        let forgotten = Arc::default();
+        let forgotten = Arc::new(Mutex::new(Some(MarkBuckets::default())));
         self.snapshots.retain(|(_, forgotten)| forgotten.strong_count() > 0);
         self.snapshots.push((last_position, Arc::downgrade(&forgotten)));
         MarkSnapshot { last_position, forgotten }
@@ -258,8 +275,9 @@ impl CallMarks {
         for (last_position, forgotten) in &self.snapshots {
             if mark.position <= *last_position
                 && let Some(forgotten) = forgotten.upgrade()
+                && let Some(forgotten) = forgotten.lock().as_mut()
             {
-                forgotten.lock().bucket_mut(id).insert(id, mark);
+                forgotten.bucket_mut(id).insert(id, mark);
             }
         }
         if self.by_age.len() <= self.by_age.capacity() / 8 {
@@ -340,8 +358,17 @@ mod tests {
         table.write().insert(id(1), later);
         table.write().insert(id(count + 1), later);
         assert!(encode(&snapshot, &table) == before);
-        let kept: usize = snapshot.forgotten.lock().0.iter().map(BTreeMap::len).sum();
-        assert_eq!(kept, 100);
+        assert_eq!(snapshot.forgotten_bytes(), 100 * TREE_BYTES_PER_MARK as u64);
+    }
+
+    #[test]
+    fn an_abandoned_snapshot_keeps_no_expired_marks() {
+        let mut marks = marks_up_to(200);
+        let snapshot = marks.begin_snapshot();
+        marks.forget_expired(MARK_LIFE_MS + 100);
+        snapshot.abandon();
+        marks.forget_expired(MARK_LIFE_MS + 200);
+        assert_eq!(snapshot.forgotten_bytes(), 0);
     }
 
     #[test]

@@ -116,12 +116,12 @@ impl StateSnapshot {
         self.marks.encode(&self.state.marks, write)
     }
 
-    /// The memory of the users and values that have changed, and that the reader has not reached.
+    /// The memory of the users, values and marks that have changed, and that the reader has not reached.
     pub(crate) fn copied_bytes(&self) -> u64 {
-        self.copies.memory_bytes() + self.values.replaced_bytes()
+        self.copies.memory_bytes() + self.values.replaced_bytes() + self.marks.forgotten_bytes()
     }
 
-    /// Frees the copies, and makes no further ones. The reader then misses users and values, so it must
+    /// Frees the copies, and makes no further ones. The reader then misses some data, so it must
     /// ask [`Self::is_abandoned`] before it uses what it has read.
     pub(crate) fn abandon(&self) {
         self.is_abandoned.store(true, Ordering::SeqCst);
@@ -129,6 +129,7 @@ impl StateSnapshot {
             self.copies.take_bucket(bucket);
         }
         self.values.abandon();
+        self.marks.abandon();
     }
 
     pub(crate) fn is_abandoned(&self) -> bool {

@@ -97,7 +97,7 @@ impl Store {
     /// [`Self::restore`] makes a store of the backup, and `switchboard backup restore` a cluster.
     ///
     /// No other call waits for `out`. The data of that moment keeps its memory and its disk space
-    /// until the call returns. So a slow backup can double the memory in use.
+    /// until the call returns. If that fills the machine's memory, the backup frees it and fails.
     pub fn back_up(&self, mut out: impl Write) -> Result<(), ExportError> {
         self.committer.check_usable().map_err(io::Error::other)?;
         self.shard.export_beside_checkpoints(&mut out)

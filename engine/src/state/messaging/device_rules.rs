@@ -85,7 +85,8 @@ pub(in crate::state) fn may_inherit_again(user: UserView<'_>, ack: &Ack) -> bool
     let may_become_tab = user.device(number).is_none_or(DeviceView::is_tab);
     let passes_on = |other: DeviceView<'_>| match other.number() {
         PRIMARY_DEVICE => may_become_tab || other.last_seen_ms() == 0,
-        _ => user.skips_primary() && !other.is_tab(),
+        // A signed list overrules the mark, but may leave with the device.
+        _ => user.is_primary_unused() && !other.is_tab(),
     };
     let mut others = user.devices().filter(|other| other.number() != number);
     others.any(|other| passes_on(other) && has_named_message(other.mailbox(), ack))

@@ -4,7 +4,9 @@ use std::io::Write;
 
 use switchboard_engine::{
     Expiry, Rules,
-    internal::{Command, MemorySample, ShardOptions, ValueKey, ValueOperation::Put, WriteValue},
+    internal::{
+        Command, MemorySample, Shard, ShardOptions, ValueKey, ValueOperation::Put, WriteValue,
+    },
 };
 
 use super::support::{LogDriver, TestReplica, ack, claim, device, enqueue};
@@ -66,7 +68,7 @@ fn export_beside_changes(change: fn(u64, u64) -> Vec<Command>, memory: MemorySam
     let mut out = InterruptedOutput(Vec::new(), || {
         if !std::mem::replace(&mut is_changed, true) {
             change_all(USERS, 3);
-            replica.shard.abandon_outgrown_exports(memory);
+            Shard::abandon_outgrown_exports([&replica.shard], memory);
         }
     });
     let exported = replica.shard.export(&mut out);

@@ -15,7 +15,7 @@ use switchboard_api::v1::{
 use switchboard_engine::{
     GroupId,
     internal::{
-        Command, MachineMemory, MemorySample, StateMemory, limits::MEMORY_STATE_MIN_DIVISOR,
+        Command, MachineMemory, MemorySample, Shard, StateMemory, limits::MEMORY_STATE_MIN_DIVISOR,
     },
 };
 use switchboard_raft::Group;
@@ -316,9 +316,8 @@ impl MemoryWatch {
 
     fn abandon_outgrown_exports(&self) {
         let own = self.own.lock().sample;
-        for replica in self.replicas.shard_replicas() {
-            replica.shard().abandon_outgrown_exports(own);
-        }
+        let replicas = self.replicas.shard_replicas();
+        Shard::abandon_outgrown_exports(replicas.iter().map(|it| &**it.shard()), own);
     }
 
     /// Only an entry forgets old message ids, and a full shard may get none.

@@ -117,7 +117,7 @@ impl<'a> UserView<'a> {
 
     /// See [`UserRecord::is_primary_unused`].
     #[inline]
-    pub(super) fn is_primary_unused(self) -> bool {
+    pub(crate) fn is_primary_unused(self) -> bool {
         self.record.get(HotRecord::IS_PRIMARY_UNUSED) != 0
     }
 
