@@ -1,4 +1,4 @@
-"""A WebSocket gateway on `switchboard directory`. docs/directory.md describes its frames.
+"""A WebSocket gateway on `switchboard directory`. docs/pipe.md describes its frames.
 
 python3 pipe_gateway.py SECRET_FILE PORT [--back-end SECRET_FILE PORT] FLAGS_OF_THE_DIRECTORY…
 

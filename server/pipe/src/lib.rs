@@ -1,5 +1,5 @@
 //! The [`Directory`](switchboard_engine::Directory) as lines of JSON on a pipe, for
-//! `switchboard directory`. `docs/directory.md` describes the lines.
+//! `switchboard directory`. `docs/pipe.md` describes the lines.
 //!
 //! This crate only translates. The rules of sessions and mailboxes stay in the directory.
 //!

@@ -40,7 +40,7 @@ const PARENT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 ///
 /// Your gateway starts this command as its child, writes to its standard input and reads its
 /// standard output. When the input ends, the command releases its sessions and exits. The manual
-/// describes the lines in docs/directory.md.
+/// describes the lines in docs/pipe.md.
 #[derive(Debug, Args)]
 #[command(after_help = r#"Examples:
   switchboard directory --name edge-1 --data data
