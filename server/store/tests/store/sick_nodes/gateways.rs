@@ -15,13 +15,13 @@ use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
     sync::watch,
-    time::timeout,
+    time::{sleep, timeout},
 };
 use tonic::{Code, Streaming, transport::Channel};
 
 use super::{
     SickCluster,
-    links::{ALL_CLIENTS, NO_NODE},
+    links::{ALL_CLIENTS, CLIENT_REQUESTS, NO_NODE},
 };
 use crate::{
     cluster::{fetch_message_ids, send_through},
@@ -95,6 +95,33 @@ async fn a_gateway_that_cannot_reach_the_leader_sends_through_another_node_and_i
         let friend = format!("friend-{number}");
         let waiting = fetch_message_ids(&mut cluster.nodes.stores[1], &friend).await;
         assert_eq!(waiting, Vec::from_iter(1..=15));
+    }
+    cluster.relays[0].cut_from.send_replace(NO_NODE);
+    cluster.nodes.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gateway_notices_that_its_requests_are_lost_while_its_events_still_arrive() {
+    let cluster = SickCluster::start().await;
+    let addresses = Vec::from_iter(cluster.relays.iter().map(|relay| relay.address.to_string()));
+    let client = Client::connect(&addresses, ClientOptions::default().with_deadline(DEADLINE));
+    let directory = client.unwrap().directory();
+    let gateway = directory.gateway("edge").await.unwrap();
+    let bob = gateway.connect(("bob", 1), SystemTime::now()).await.unwrap();
+    let mut mailboxes = cluster.store(1).mailboxes.clone();
+    send_through(&mut mailboxes, "bob", 1).await;
+    assert!(timeout(DEADLINE, bob.next()).await.unwrap().unwrap().is_some());
+
+    cluster.relays[0].cut_from.send_replace(CLIENT_REQUESTS);
+    let cause_events = async {
+        for id in 2.. {
+            send_through(&mut mailboxes, "bob", id).await;
+            sleep(Duration::from_millis(200)).await;
+        }
+    };
+    tokio::select! {
+        removed = directory.remove_device(("carol", 1)) => assert!(removed.is_ok(), "{removed:?}"),
+        () = cause_events => unreachable!("the messages have no end"),
     }
     cluster.relays[0].cut_from.send_replace(NO_NODE);
     cluster.nodes.shutdown().await;

@@ -17,6 +17,8 @@ pub(super) const ALL_NODES: u64 = 0;
 pub(super) const NO_NODE: u64 = u64::MAX;
 /// As `cut_from`, cuts the connections of clients. They stay open, as if their packets were dropped.
 pub(super) const ALL_CLIENTS: u64 = u64::MAX - 1;
+/// As `cut_from`, drops what clients send. They still receive, and still answer the node's pings.
+pub(super) const CLIENT_REQUESTS: u64 = u64::MAX - 2;
 
 const OBSERVED_FRAMES_MAX: usize = 1 << 14;
 
@@ -62,7 +64,10 @@ async fn relay(
         let mut frame = vec![0; b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".len()];
         from_caller.read_exact(&mut frame).await.ok()?;
         while !is_cut(*caller_id.lock(), *refused.borrow()) {
-            to_node.write_all(&frame).await.ok()?;
+            let is_lost = *refused.borrow() == CLIENT_REQUESTS && *caller_id.lock() == Some(CLIENT);
+            if !is_lost || is_ping_answer(&frame) {
+                to_node.write_all(&frame).await.ok()?;
+            }
             frame.resize(FRAME_HEAD_BYTES, 0);
             from_caller.read_exact(&mut frame).await.ok()?;
             let len = u32::from_be_bytes([0, frame[0], frame[1], frame[2]]) as usize;
@@ -105,12 +110,18 @@ fn is_cut(caller_id: Option<u64>, cut_from: u64) -> bool {
     }
 }
 
+fn is_ping_answer(frame: &[u8]) -> bool {
+    frame[3] == PING_FRAME && frame[4] == ACK_FLAG
+}
+
 /// The id of a caller that is not a node. Its first message may look like a hello without a node.
 const CLIENT: u64 = 0;
 
 /// Of HTTP/2.
 const FRAME_HEAD_BYTES: usize = 9;
 const DATA_FRAME: u8 = 0;
+const PING_FRAME: u8 = 6;
+const ACK_FLAG: u8 = 1;
 /// Of gRPC.
 const MESSAGE_HEAD_BYTES: usize = 5;
 
