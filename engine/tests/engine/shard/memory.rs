@@ -11,7 +11,7 @@ use std::{
 
 use futures::{FutureExt as _, StreamExt as _};
 use switchboard_engine::{
-    CheckpointError, Expiry, ImportError, Rules,
+    Expiry, ImportError, Rules,
     internal::{
         ChangeQueueOptions, Command, Shard, ShardOptions, ShardRange, SharedChangeLimit, ValueKey,
         ValueOperation::{self, Delete, Put},
@@ -126,35 +126,29 @@ fn an_import_in_place_goes_on_after_each_write_that_finds_the_disk_full() {
 fn an_import_in_place_loses_nothing_to_a_sync_that_finds_the_disk_full() {
     let leader = TestReplica::new(1, ShardOptions::default());
     let mut driver = LogDriver::initialize(&[&leader], Rules::default());
-    write_all(&mut driver, &[&leader], 0..20, &put(2, 10_000));
+    for number in 0..20 {
+        write_all(&mut driver, &[&leader], number..=number, &put(2, 10_000));
+    }
     let mut export = Vec::new();
     leader.shard.export(&mut export).unwrap();
     let verify = |export: &[u8]| Shard::verify_export(leader.shard.group(), &mut &*export).unwrap();
-    let mut retried_imports = 0;
-    for operation in 1.. {
+    let undisturbed = TestReplica::new(1, ShardOptions::default());
+    let before = undisturbed.files.operations();
+    undisturbed.shard.import_in_place(&mut &export[..], &|_| false).unwrap();
+    let retries = Cell::new(0);
+    for operation in 1..=undisturbed.files.operations() - before {
         let replica = TestReplica::new(operation, ShardOptions::default());
         replica.files.lack_space_at_sync(replica.files.operations() + operation);
-        let has_retried = Cell::new(false);
-        // Only a node's log waits for space, and this log is not a node's.
-        let is_in_log = |error: &(dyn std::error::Error + 'static)| {
-            matches!(error.downcast_ref(), Some(ImportError::Checkpoint(CheckpointError::Log(_))))
+        let should_retry = |_: &(dyn std::error::Error + 'static)| {
+            retries.update(|count| count + 1);
+            retries.get() < 1_000
         };
-        let imported = replica.shard.import_in_place(&mut &export[..], &|error| {
-            !is_in_log(error) && !has_retried.replace(true)
-        });
-        if imported.as_ref().is_err_and(|error| is_in_log(error)) {
-            continue;
-        }
-        imported.unwrap();
-        if !has_retried.get() {
-            break;
-        }
-        retried_imports += 1;
+        replica.shard.import_in_place(&mut &export[..], &should_retry).unwrap();
         let mut again = Vec::new();
         replica.reopen_after_power_cut().shard.export(&mut again).unwrap();
         assert_eq!(verify(&again), verify(&export), "operation {operation}");
     }
-    assert!(retried_imports > 4, "{retried_imports}");
+    assert!(retries.get() > 4, "{retries:?}");
 }
 
 #[test]
