@@ -12,7 +12,7 @@ const TOOLS: &[&str] = &["server/cli/", "server/import/", "server/loadgen/", "se
 const DIRECT_SPAWNS: &[(&str, usize)] = &[
     // Tasks of one request, one connection or one piece of work.
     ("client/sdk/src/remote_directory.rs", 1),
-    ("client/sdk/src/remote_directory/conversations.rs", 2),
+    ("client/sdk/src/remote_directory/conversations.rs", 1),
     ("client/sdk/src/remote_directory/gateway.rs", 1),
     ("client/sdk/src/session_calls/pending_claim.rs", 1),
     ("raft/src/group/background.rs", 1),
