@@ -114,7 +114,7 @@ async fn a_gateway_notices_that_its_requests_are_lost_while_its_events_still_arr
 
     cluster.relays[0].cut_from.send_replace(CLIENT_REQUESTS);
     let cause_events = async {
-        for id in 2.. {
+        for id in 2..u64::MAX {
             send_through(&mut mailboxes, "bob", id).await;
             sleep(Duration::from_millis(200)).await;
         }
