@@ -203,6 +203,12 @@ impl ShardRoutes {
             && nodes.iter().any(|node| !node.health.is_avoided())
     }
 
+    /// True if `node` is unreachable, and another node of its lane answers.
+    pub(crate) fn has_substitute_for(&self, node: &NodeClient) -> bool {
+        let nodes = self.nodes_of_lane(node.lane);
+        node.health.is_unreachable() && nodes.iter().any(|other| !other.health.is_avoided())
+    }
+
     fn nodes_of_lane(&self, lane: Lane) -> &[Arc<NodeClient>] {
         let cell = self.other_cells.iter().find(|cell| cell.lane == lane);
         cell.map_or(&self.nodes, |cell| &cell.nodes)
@@ -336,6 +342,18 @@ mod tests {
         for attempt in 0..2 {
             assert!(Arc::ptr_eq(routes.for_user(b"alice", attempt), other));
         }
+    }
+
+    #[tokio::test]
+    async fn a_stream_leaves_an_unreachable_node_only_for_one_that_answers() {
+        let routes = two_node_routes(&node("127.0.0.1:7"));
+        let source = routes.any(0);
+        source.health.avoid();
+        assert!(!routes.has_substitute_for(source), "a slow node keeps its stream");
+        source.health.note_failure(&broken_connection());
+        assert!(routes.has_substitute_for(source));
+        routes.others(source)[0].health.avoid();
+        assert!(!routes.has_substitute_for(source));
     }
 
     #[tokio::test]

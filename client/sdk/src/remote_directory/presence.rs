@@ -216,6 +216,10 @@ impl SharedPresence {
             if is_heartbeat && self.has_no_user() {
                 return Ok(());
             }
+            // While responses arrive, no ping shows that the link loses the users that are added.
+            if self.store.client.core().routes().has_substitute_for(node) {
+                return Err(Status::unavailable("other connections to the node have failed"));
+            }
         }
     }
 
