@@ -284,7 +284,7 @@ impl Log {
     }
 
     /// Keeps the cache of recent entries within its part of the machine's memory, from the next write on.
-    /// A cache that filled a small process would stop its data from growing, also after a drain.
+    /// Otherwise the cache could fill a small machine, and writes would stay refused after a drain.
     pub fn fit_cache_to(&self, machine_bytes: Option<u64>) {
         let bytes = machine_bytes.map_or(u64::MAX, |bytes| bytes / limits::RECENT_MEMORY_DIVISOR);
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);

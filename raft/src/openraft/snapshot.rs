@@ -266,7 +266,7 @@ impl PartialSnapshot {
         self.file
     }
 
-    /// Like [`Self::finish`], and blocks until all bytes are on the disk or loaded.
+    /// Like [`Self::finish`], but also blocks until the received snapshot is synced or loaded.
     #[doc(hidden)]
     pub fn finish_loading(self) -> io::Result<SnapshotFile> {
         // Some disks report a lack of space only at a sync, and drop the bytes. The import would miss

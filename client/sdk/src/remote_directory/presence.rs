@@ -216,7 +216,8 @@ impl SharedPresence {
             if is_heartbeat && self.has_no_user() {
                 return Ok(());
             }
-            // While responses arrive, no ping shows that the link loses the users that are added.
+            // A connection sends no ping while responses arrive. So only other connections notice a
+            // link that loses the requests.
             if self.store.client.core().routes().has_substitute_for(node) {
                 return Err(Status::unavailable("other connections to the node have failed"));
             }

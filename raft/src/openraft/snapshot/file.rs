@@ -119,7 +119,7 @@ pub(super) struct PieceWriter {
 }
 
 impl PieceWriter {
-    /// Syncs the last piece. The others were synced with their last byte.
+    /// Syncs the last piece. Each earlier piece was synced when it became full.
     pub(super) fn sync(&self) -> io::Result<()> {
         self.piece.handle.sync_data()
     }

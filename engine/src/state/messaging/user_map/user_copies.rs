@@ -54,7 +54,7 @@ pub(crate) struct UserCopies {
     users: NamedRecords,
     /// The locations of all stored records of `users`, in their order.
     locations: Vec<PackedLocation>,
-    /// The names of users who had no record.
+    /// The names of the users who did not exist when the snapshot began.
     absent: NamedRecords,
 }
 

@@ -60,7 +60,7 @@ pub(crate) enum MessageLocation {
     Expired,
 }
 
-/// A [`MessageLocation`] in half of its size. It is valid only for the message that it was taken from.
+/// A compact form of [`MessageLocation`]. It is valid only for the message that it was taken from.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PackedLocation {
     file: u32,
