@@ -1,10 +1,9 @@
 //! Runs the examples of the main README and of the replicated store's README. Those of the engine are
 //! doc tests, and `client/web/tests` runs that of the web client.
 
-use std::{error::Error, net::SocketAddr, path::Path, process::Command, time::Duration};
+use std::process::Command;
 
 use switchboard_harness::{BlockingRespClient, Signal, free_address, free_addresses};
-use switchboard_replicated::{ClusterOptions, ReplicatedStore};
 
 use crate::support::{binary, spawn};
 
@@ -78,28 +77,6 @@ fn the_first_program_delivers_its_message_at_each_run() {
 }
 
 #[rustfmt::skip]
-async fn put_in_a_copy(
-    id: u64,
-    dir: &Path,
-    peers: Vec<(u64, SocketAddr)>,
-) -> Result<ReplicatedStore, Box<dyn Error>> {
-    // `peers` is a list such as [(1, "127.0.0.1:7400"), (2, "127.0.0.1:7500"), (3, "127.0.0.1:7600")].
-    let store = ReplicatedStore::start(ClusterOptions::new(id, dir, peers)).await?;
-    store.put("greeting", "hello", Duration::from_secs(3600)).await?; // on two disks when it returns
-    Ok(store)
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn three_copies_share_a_value() {
-    let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
-    let peers: Vec<_> = (1..).zip(free_addresses(3).unwrap()).collect();
-    let copies = (1..).zip(&dirs).map(|(id, dir)| put_in_a_copy(id, dir.path(), peers.clone()));
-    let stores = futures::future::try_join_all(copies).await.unwrap();
-    assert_eq!(&*stores[0].get("greeting").await.unwrap().unwrap(), b"hello");
-    futures::future::try_join_all(stores.into_iter().map(ReplicatedStore::close)).await.unwrap();
-}
-
-#[rustfmt::skip]
 mod replicated_program {
     use std::{env, time::Duration};
     use switchboard_replicated::{ClusterOptions, ReplicatedStore};
@@ -164,25 +141,20 @@ fn find_commands(program: &str) -> Vec<Vec<&'static str>> {
 fn the_commands_of_the_main_readme_store_and_read_a_value() {
     let dir = tempfile::tempdir().unwrap();
     let [dev] = &find_commands("cargo run --release -p switchboard --")[..] else { panic!() };
-    let [put, get, store] = &find_commands("target/release/switchboard")[..] else { panic!() };
-    let [set] = &find_commands("redis-cli")[..] else { panic!() };
+    let [put, get] = &find_commands("target/release/switchboard")[..] else { panic!() };
+    let [redis_get] = &find_commands("redis-cli")[..] else { panic!() };
 
+    let redis_port = free_address();
+    let dev = dev.iter().map(|word| word.replace("127.0.0.1:6379", &redis_port.to_string()));
     let with_data = binary().with_variables([("XDG_DATA_HOME", dir.path())]);
-    let dev = with_data.start_ready(dev.iter().chain(&["--free-ports"])).unwrap();
+    let dev = with_data.start_ready(dev.chain(["--free-ports".to_owned()])).unwrap();
     let address = dev.address("store-grpc").unwrap().to_string();
     let client = binary().with_variables([("SWITCHBOARD_STORE", address)]);
     client.run(put).unwrap();
     assert_eq!(client.run(get).unwrap().trim(), "hello");
-    drop(dev);
 
-    let redis_port = free_address();
-    let ports = [("SWITCHBOARD_LISTEN", "127.0.0.1:0"), ("SWITCHBOARD_HTTP", "127.0.0.1:0")];
-    let store = store.iter().map(|word| word.replace("127.0.0.1:6379", &redis_port.to_string()));
-    let mut command = binary().with_variables(ports).command(store);
-    command.current_dir(&dir);
-    let mut store = spawn(command);
-    store.wait_ready().unwrap();
     let mut redis = BlockingRespClient::connect(&redis_port);
-    redis.send(format!("{}\r\n", set.join(" ")));
-    assert_eq!(redis.read_line(), "+OK");
+    redis.send(format!("{}\r\n", redis_get.join(" ")));
+    assert_eq!(redis.read_line(), "$5");
+    assert_eq!(redis.read_line(), "hello");
 }
