@@ -5,12 +5,13 @@ use bytes::Bytes;
 use switchboard_engine::{
     CommandStatus, DeviceId, Rules,
     internal::{
-        AccessChange, AccessCommand, AccessMark, AccessPolicy, AddApiKey, BudgetCharge,
+        AccessChange, AccessCommand, AccessMark, AccessPolicy, AckNotices, AddApiKey, BudgetCharge,
         CancelClaim, ClaimKey, ClaimWithToken, Command, EndIncarnation, Enqueue, EnqueueForDevices,
-        EnqueueFromUser, EntryBuilder, EntryReader, Erase, ForgetPushToken, GatewayKind, Init,
-        InitCluster, MarkId, PlacementIntent, PublishKeys, Purge, PushError, RaiseFormat,
-        RegisterGateway, Release, RemoveApiKey, ResumeTab, Revoke, SetDeviceList, SetNode,
-        SetPlacement, Sweep, Unregister, ValueBatch, ValueOperation,
+        EnqueueFromUser, EnqueueWithDeadline, EntryBuilder, EntryReader, Erase, ForgetPushToken,
+        GatewayKind, Init, InitCluster, MarkId, MessageDeadline, NoticeId, PlacementIntent,
+        PublishKeys, Purge, PushError, RaiseFormat, RegisterGateway, Release, RemoveApiKey,
+        ResumeTab, Revoke, SetDeviceList, SetExpiryRule, SetNode, SetPlacement, ShardRange, Sweep,
+        Unregister, ValueBatch, ValueOperation,
         command::{DecodedCommand, ENTRY_HEAD_BYTES, RecordHead},
         limits::SMALL_VALUE_BYTES_MAX,
     },
@@ -83,6 +84,7 @@ fn check_record(payload: &Bytes, item: &DecodedCommand) {
     let (head, body) = match item.command.unmarked() {
         Command::Enqueue(enqueue)
         | Command::EnqueueFromUser(EnqueueFromUser { enqueue, .. })
+        | Command::EnqueueWithDeadline(EnqueueWithDeadline { enqueue, .. })
         | Command::EnqueueForDevices(EnqueueForDevices { enqueue, .. }) => {
             let Enqueue { kind, message_id, from, .. } = enqueue.clone();
             (Some(RecordHead { kind, message_id, from }), &enqueue.body)
@@ -163,6 +165,13 @@ fn build_shard_entry() -> Vec<u8> {
     let from_user =
         EnqueueFromUser::new(AccessPolicy::AllowedOnly, Some(3), enqueue(&device, 302, b"hi"));
     push(Command::EnqueueFromUser(from_user));
+    push(Command::EnqueueWithDeadline(EnqueueWithDeadline {
+        deadline: Box::new(MessageDeadline { ack_within_ms: 300, note: "note".into() }),
+        memory_bytes_max: 1 << 30,
+        default_policy: Some(AccessPolicy::Everybody),
+        device_list_version: None,
+        enqueue: enqueue(&device, 303, b"hi"),
+    }));
     let mut change = AccessChange::default();
     let mut charge = BudgetCharge::default();
     change.marks.push(("eve".into(), AccessMark::Blocked, true));
@@ -179,6 +188,11 @@ fn build_shard_entry() -> Vec<u8> {
     let user = device.user.clone();
     let list = Bytes::from_static(b"signed");
     push(Command::SetDeviceList(SetDeviceList { user, previous_version: 300, version: 1, list }));
+    let namespace = Bytes::from_static(b"carts");
+    let ids = vec![NoticeId::from_bytes([5; NoticeId::BYTES])];
+    push(Command::AckNotices(AckNotices { namespace: namespace.clone(), ids }));
+    let range = ShardRange::ALL;
+    push(Command::SetExpiryRule(SetExpiryRule { namespace, lifetime_ms: 1 << 30, range }));
     push(ack(&device, 1 << 40, 1 << 50, vec![1, 300, 1 << 60]));
     push(Command::Purge(Purge { device, reason: Bytes::from_static(b"reason") }));
     builder.finish().to_vec()

@@ -31,7 +31,7 @@ pub mod validate;
 mod values;
 
 pub use pre_encoded::{LocateStreamResponse, PreEncoded};
-pub use shard::shard_of;
+pub use shard::{shard_of, shard_of_hash};
 
 /// Generated code of the package `switchboard.v1`.
 #[allow(missing_docs, unreachable_pub, clippy::all, rustdoc::all)]
@@ -51,6 +51,9 @@ pub mod device {
 /// The default sender of messages that a back end sends. No device can log in as this user or send
 /// messages to this user. Receipts to this user are dropped.
 pub const SYSTEM_USER: &[u8] = b"switchboard:system";
+
+/// The namespace whose notices tell of missed deadlines of messages. No call for values reaches it.
+pub const DEADLINE_NAMESPACE: &[u8] = b"switchboard.unacknowledged";
 
 /// A `Claim` with this push token replaces the stored token and disables wake-ups.
 pub const NO_PUSH_TOKEN: &str = "\0";

@@ -29,6 +29,10 @@ pub const PURGE_REASON_BYTES_MAX: usize = 256;
 
 /// A message's maximum time to live, in ms. It is also the default.
 pub const TTL_MS_MAX: u64 = 30 * 24 * 60 * 60 * 1000;
+/// The longest time within which a sender can ask for an acknowledgement, in ms.
+pub const DEADLINE_MS_MAX: u64 = TTL_MS_MAX;
+/// Bytes of the note of a message's deadline.
+pub const NOTE_BYTES_MAX: usize = 1_024;
 /// Messages in one mailbox (default).
 pub const MAILBOX_MESSAGES_MAX: u64 = 10_000;
 /// Default limit for the messages in one mailbox, in total body bytes.
@@ -263,7 +267,7 @@ mod tests {
             franking_tag: vec![0; crate::franking::TAG_BYTES].into(),
             expires_at_ms: TIME_MS_MAX,
             is_muted: true,
-            is_memory_full: false,
+            ..Default::default()
         };
         let response =
             v1::EnqueueResponse { results: vec![result; ITEMS_PER_BATCH_MAX], faults: Vec::new() };

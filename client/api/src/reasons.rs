@@ -6,6 +6,10 @@
 pub const MEMORY_FULL_MESSAGE: &str =
     "the store's memory is full: try again when data has been read, deleted or has expired";
 
+/// The text for people that goes with [`FORMAT_TOO_OLD`] for a message with a deadline.
+pub const DEADLINE_FORMAT_MESSAGE: &str = "a deadline needs storage format 11: run `switchboard \
+     cluster upgrade` once every node has this release";
+
 /// The reasons of one kind of call.
 #[derive(Debug)]
 pub struct ReasonTopic {
@@ -47,6 +51,9 @@ reasons! {
         /// The store has reached its memory limit, or the values have reached theirs. Try again when
         /// messages have been read, or data has been deleted.
         MEMORY_FULL,
+        /// No memory is left for a message's deadline, so the message is not stored. Take and
+        /// acknowledge the notices of missed deadlines.
+        TOO_MANY_DEADLINES,
         /// The port is full. Nothing happened. Use an open connection, or another node.
         TOO_MANY_CONNECTIONS,
         /// The node or the connection has reached its limit of watches. Close some, or ask another
@@ -80,6 +87,11 @@ reasons! {
         DEVICE_RANGE,
         /// A claim with a `tab_number` also names a device, or the number is out of range.
         INVALID_TAB,
+        /// `ack_within_ms` is 0 or above 30 days, or a `note` comes without it.
+        INVALID_DEADLINE,
+        /// The namespace holds the deadlines of messages. Only its notices can be taken and
+        /// acknowledged.
+        RESERVED_NAMESPACE,
         /// A message id does not have 16 bytes.
         MESSAGE_ID_LENGTH,
         /// A message with `to_own_devices` needs a UUID of version 7 as its id.
@@ -149,6 +161,15 @@ reasons! {
         /// A device was not revoked, because a limit of revocations is reached. Ask the operator to
         /// revoke it.
         TOO_MANY_REVOCATIONS,
+    }
+    "Kept expiries" {
+        /// The namespace does not keep its expired values, or a shard lacks the rule. Run
+        /// `switchboard value keep-expired`.
+        NO_EXPIRY_RULE,
+        /// Too many namespaces keep their expired values. Remove a rule first.
+        TOO_MANY_EXPIRY_RULES,
+        /// The namespace takes no new values until a worker has acknowledged some of its notices.
+        TOO_MANY_EXPIRED,
     }
     "Writes of values by HTTP" {
         /// The key has no value, or the value has expired.

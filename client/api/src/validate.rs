@@ -18,7 +18,7 @@ pub use self::{
         ack, hello, read, relayed_item, route_receipts, route_send, send, signal, window,
     },
     store_requests::{
-        access_change, ack_item, api_key_name, claim_item, claim_keys, enqueue_item,
+        access_change, ack_item, api_key_name, claim_item, claim_keys, deadline, enqueue_item,
         enqueue_request, items, page_bytes, page_messages, publish_keys, purge_reason, register,
         release_item, remove_device, report, request_bytes, request_id, ttl_ms, value_batch,
         value_ref, value_write,
@@ -174,6 +174,27 @@ pub enum ValidationError {
          `resumed_tab_number` 2 to 65535"
     )]
     InvalidTab,
+    /// The time for an acknowledgement is out of range.
+    #[error(
+        "invalid `ack_within_ms` {ack_within_ms}: must be 1 to {} (30 days)",
+        limits::DEADLINE_MS_MAX
+    )]
+    DeadlineRange {
+        /// The value in the request.
+        ack_within_ms: u64,
+    },
+    /// A message has a note, but no deadline.
+    #[error("`note` needs a deadline: set `ack_within_ms`, or leave the note out")]
+    NoteWithoutDeadline,
+    /// A message has a deadline, and a kind with which a node of release 0.8.0 would drop it.
+    #[error("invalid `kind` for a message with `ack_within_ms`: must be CONTENT_WITH_DEADLINE")]
+    DeadlineKind,
+    /// A call for values names the namespace of deadlines.
+    #[error(
+        "the namespace `switchboard.unacknowledged` is reserved for the deadlines of messages: use \
+         another one"
+    )]
+    ReservedNamespace,
 }
 
 impl ValidationError {
@@ -216,6 +237,10 @@ impl ValidationError {
             Self::ValueTooLarge { .. } => reasons::VALUE_TOO_LARGE,
             Self::ValueWrite { .. } => reasons::INVALID_WRITE,
             Self::InvalidTab => reasons::INVALID_TAB,
+            Self::DeadlineRange { .. } | Self::NoteWithoutDeadline | Self::DeadlineKind => {
+                reasons::INVALID_DEADLINE
+            }
+            Self::ReservedNamespace => reasons::RESERVED_NAMESPACE,
         }
     }
 }

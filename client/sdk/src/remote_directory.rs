@@ -4,12 +4,14 @@
 //! |---|---|
 //! | `connector` | makes single calls, and repeats them |
 //! | `conversations` | keeps the messages of one device to one user in order |
+//! | `deadlines` | takes and acknowledges the notices of missed deadlines |
 //! | `gateway` | the lease and the events of a gateway; its claims and releases |
 //! | `look_ups` | finds the sessions of a user |
 //! | `presence` | the stream and the look-ups that all watches share |
 
 mod connector;
 mod conversations;
+mod deadlines;
 mod gateway;
 mod look_ups;
 mod presence;
@@ -28,10 +30,10 @@ use switchboard_api::v1::{
     stat_request, unregister_request,
 };
 use switchboard_engine::{
-    DeviceId, Directory, DirectoryError,
-    directory::{DeviceSession, DeviceStatus, SenderRule},
+    DeviceId, Directory, DirectoryError, ExpiryReceipt,
+    directory::{DeviceSession, DeviceStatus, MissedDeadline, SenderRule},
     internal::{
-        AccessPolicy, Ack, Enqueue, Page,
+        AccessPolicy, Ack, Enqueue, MessageDeadline, Page, TakeRequest,
         directory_backend::{
             AckTiming, ConnectionTable, DirectoryBackend, DirectoryFuture, EnqueueResult,
             FetchedPage, FetchedPages, GatewayBackend, LocalGateways, PURGE_REASON, PageRequest,
@@ -138,10 +140,15 @@ impl DirectoryBackend for RemoteDirectory {
         })
     }
 
-    fn enqueue(&self, message: Enqueue, is_from_user: bool) -> DirectoryFuture<'_, EnqueueResult> {
+    fn enqueue(
+        &self,
+        message: Enqueue,
+        is_from_user: bool,
+        deadline: Option<Box<MessageDeadline>>,
+    ) -> DirectoryFuture<'_, EnqueueResult> {
         let Enqueue { to_user, to_device, message_id, from, ttl_ms, body, .. } = message;
         let conversation = (from.clone(), to_user.clone());
-        let item = enqueue_request::Item {
+        let mut item = enqueue_request::Item {
             to: Some(encode_device(DeviceId::new(to_user, to_device))),
             message_id: Bytes::copy_from_slice(&message_id),
             from: Some(encode_device(from)),
@@ -150,24 +157,18 @@ impl DirectoryBackend for RemoteDirectory {
             is_from_user,
             ..enqueue_request::Item::default()
         };
+        let has_deadline = deadline.is_some();
+        if let Some(deadline) = deadline {
+            item.set_kind(v1::message::Kind::ContentWithDeadline);
+            item.ack_within_ms = deadline.ack_within_ms;
+            item.note = deadline.note;
+        }
         Box::pin(async move {
             let result = self.conversations.send(conversation, item).await?;
-            let mut full_mailboxes = Vec::new();
-            for stored in &result.stored {
-                if stored.status() == ItemStatus::MailboxFull
-                    && let Ok(device) = u16::try_from(stored.device)
-                {
-                    full_mailboxes.push(device);
-                }
+            if has_deadline {
+                deadlines::check_result(&result)?;
             }
-            match result.status() {
-                ItemStatus::Ok => Ok(EnqueueResult::Stored { full_mailboxes }),
-                ItemStatus::Duplicate => Ok(EnqueueResult::Repeat),
-                ItemStatus::MailboxFull => Ok(EnqueueResult::MailboxFull),
-                ItemStatus::NotAllowed => Ok(EnqueueResult::NotAllowed),
-                ItemStatus::Invalid => Ok(EnqueueResult::UnknownDevice),
-                status => Err(unexpected_status(status)),
-            }
+            convert_enqueue_result(&result)
         })
     }
 
@@ -214,6 +215,14 @@ impl DirectoryBackend for RemoteDirectory {
                 status => Err(unexpected_status(status)),
             }
         })
+    }
+
+    fn take_expired(&self, request: TakeRequest) -> DirectoryFuture<'_, Vec<MissedDeadline>> {
+        Box::pin(deadlines::take_notices(&self.store, request))
+    }
+
+    fn ack_expired(&self, receipts: Vec<ExpiryReceipt>) -> DirectoryFuture<'_, ()> {
+        Box::pin(deadlines::ack_notices(&self.store, receipts))
     }
 
     fn locate(&self, user: Bytes) -> DirectoryFuture<'_, Vec<DeviceSession>> {
@@ -287,6 +296,28 @@ impl DirectoryBackend for RemoteDirectory {
             muted: None,
         }];
         self.change_access(change_access_request::Item { user, entries, ..Default::default() })
+    }
+}
+
+fn convert_enqueue_result(
+    result: &v1::enqueue_response::Result,
+) -> Result<EnqueueResult, DirectoryError> {
+    let mut full_mailboxes = Vec::new();
+    for stored in &result.stored {
+        if stored.status() == ItemStatus::MailboxFull
+            && let Ok(device) = u16::try_from(stored.device)
+        {
+            full_mailboxes.push(device);
+        }
+    }
+    let expires_at_ms = result.expires_at_ms;
+    match result.status() {
+        ItemStatus::Ok => Ok(EnqueueResult::Stored { full_mailboxes, expires_at_ms }),
+        ItemStatus::Duplicate => Ok(EnqueueResult::Repeat),
+        ItemStatus::MailboxFull => Ok(EnqueueResult::MailboxFull),
+        ItemStatus::NotAllowed => Ok(EnqueueResult::NotAllowed),
+        ItemStatus::Invalid => Ok(EnqueueResult::UnknownDevice),
+        status => Err(unexpected_status(status)),
     }
 }
 

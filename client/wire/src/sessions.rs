@@ -32,7 +32,9 @@ pub fn decode_session(session: SessionInfo) -> Session {
 pub fn decode_message_kind(kind: i32) -> MessageKind {
     match message::Kind::try_from(kind) {
         Ok(message::Kind::Receipt) => MessageKind::Receipt,
-        Ok(message::Kind::Content) | Err(_) => MessageKind::Content,
+        Ok(message::Kind::Content | message::Kind::ContentWithDeadline) | Err(_) => {
+            MessageKind::Content
+        }
     }
 }
 

@@ -28,17 +28,24 @@ struct ItemOutcome {
     status: ItemStatus,
     /// The time at which the item was stored, Unix milliseconds; 0 if it was not stored.
     at_ms: u64,
+    /// When the stored item expires, Unix milliseconds.
+    expires_at_ms: u64,
     /// True if the item was refused because the store's memory is full.
     is_memory_full: bool,
 }
 
 impl ItemOutcome {
     /// The outcome of an item that the store did not answer.
-    const MISSING: Self = Self { status: ItemStatus::Unavailable, at_ms: 0, is_memory_full: false };
+    const MISSING: Self =
+        Self { status: ItemStatus::Unavailable, at_ms: 0, expires_at_ms: 0, is_memory_full: false };
 
     fn from_result(result: &enqueue_response::Result) -> Self {
-        let is_memory_full = result.is_memory_full;
-        Self { status: result.status(), at_ms: result.enqueued_at_ms, is_memory_full }
+        Self {
+            status: result.status(),
+            at_ms: result.enqueued_at_ms,
+            expires_at_ms: result.expires_at_ms,
+            is_memory_full: result.is_memory_full,
+        }
     }
 
     fn from_results(results: &[enqueue_response::Result]) -> Vec<Self> {

@@ -14,9 +14,9 @@ use switchboard_api::{
     },
     validate::{self, ValidationError},
 };
+use switchboard_engine::internal::MessageDeadline;
 use switchboard_messaging::Messaging;
 use switchboard_process::traces::{TraceSpan, TraceStep, TracedItem};
-use tonic::Status;
 use uuid::Uuid;
 
 use crate::{
@@ -39,11 +39,25 @@ struct SendMessage {
     id: Option<String>,
     #[serde(default, deserialize_with = "with_whole_numbers")]
     ttl_ms: Option<u64>,
+    #[serde(default, deserialize_with = "with_whole_numbers")]
+    ack_within_ms: Option<u64>,
+    note: Option<String>,
+    note_base64: Option<String>,
+}
+
+/// What the store says about a message that it has accepted.
+struct AcceptedMessage {
+    is_duplicate: bool,
+    /// `None` if the store had the message already, or if a chat process of release 0.8.0 has stored it.
+    expires_at_ms: Option<u64>,
 }
 
 pub(crate) async fn send(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
-    let SendMessage { to, to_base64, from, from_base64, text, body_base64, id, ttl_ms } =
-        request.json()?;
+    let fields: SendMessage = request.json()?;
+    let note = text_or_base64("note", fields.note, "note_base64", fields.note_base64)?;
+    let deadline = check_deadline(fields.ack_within_ms, note)?;
+    let SendMessage { to, to_base64, from, from_base64, text, body_base64, id, ttl_ms, .. } =
+        fields;
     let ttl_ms = ttl_ms.unwrap_or_default();
     let to = required_bytes("to", to, "to_base64", to_base64)?;
     let from = text_or_base64("from", from, "from_base64", from_base64)?
@@ -64,22 +78,44 @@ pub(crate) async fn send(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
     };
     validate::route_send(&message).map_err(|fault| ProblemDetails::invalid(&fault))?;
     let recipient = [to];
-    let (status, located) = tokio::join!(
-        send_through_chat(&api.store, message.clone()),
+    let store_message = async {
+        match deadline {
+            Some(deadline) => send_with_deadline(&api.store, message.clone(), deadline).await,
+            None => send_through_chat(&api.store, message.clone()).await,
+        }
+    };
+    let (accepted, located) = tokio::join!(
+        store_message,
         api.store.locator.locate_users(&recipient, v1::Read::Lease, crate::users::PATIENCE)
     );
     let is_online = located.iter().any(|user| !user.sessions.is_empty());
-    let is_duplicate = status? == ItemStatus::Duplicate;
+    let AcceptedMessage { is_duplicate, expires_at_ms } = accepted?;
     let mut answer = json!({
         "id": message_id.to_string(),
         "stored": true,
         "duplicate": is_duplicate,
         "online": is_online,
     });
+    if let Some(expires_at_ms) = expires_at_ms {
+        answer["expires_at_ms"] = expires_at_ms.into();
+    }
     if let Some(is_copied) = copy_to_sender(&api, message).await {
         answer["copied"] = is_copied.into();
     }
     Ok(answer)
+}
+
+fn check_deadline(
+    ack_within_ms: Option<u64>,
+    note: Option<Bytes>,
+) -> Result<Option<MessageDeadline>, ProblemDetails> {
+    let Some(ack_within_ms) = ack_within_ms else {
+        let fault = ValidationError::NoteWithoutDeadline;
+        return if note.is_some() { Err(ProblemDetails::invalid(&fault)) } else { Ok(None) };
+    };
+    let note = note.unwrap_or_default();
+    validate::deadline(ack_within_ms, &note).map_err(|fault| ProblemDetails::invalid(&fault))?;
+    Ok(Some(MessageDeadline { ack_within_ms, note }))
 }
 
 /// Lets the sender's linked devices show a stored message. Returns whether they have got the copy,
@@ -121,11 +157,11 @@ fn derive_message_id(id: Option<String>, to: &[u8]) -> Result<Uuid, ProblemDetai
 ///
 /// Sends a message through one of the chat processes, or through a second one if the first
 /// fails. If both fail or none is live, enqueues the message directly. Connected devices then
-/// get the message when their gateway next checks their mailboxes. Returns OK or DUPLICATE.
+/// get the message when their gateway next checks their mailboxes.
 async fn send_through_chat(
     store: &std::sync::Arc<Messaging>,
     message: route_request::Send,
-) -> Result<ItemStatus, ProblemDetails> {
+) -> Result<AcceptedMessage, ProblemDetails> {
     let traced = TracedItem::for_message(&message.message_id);
     let span = traced.map(|item| TraceSpan::begin(TraceStep::Post, item));
     let mut is_repeated = false;
@@ -144,44 +180,67 @@ async fn send_through_chat(
             }
         }
     }
-    let stored = enqueue(store, message).await?;
-    let status = stored.as_ref().map_or(ItemStatus::Unavailable, |it| it.status()).into();
-    let is_memory_full = stored.is_some_and(|it| it.is_memory_full);
-    let result = route_response::Result { status, is_memory_full, ..Default::default() };
-    check_result(&result, is_repeated)
+    let request = EnqueueRequest { items: vec![build_item(message)] };
+    let response = store.answer_by_leaders(request, crate::users::PATIENCE).await?;
+    check_result(&convert_result(response.results.first()), is_repeated)
 }
 
-async fn enqueue(
-    store: &std::sync::Arc<Messaging>,
+/// Enqueues the message directly, and then tells a chat process about it. Chat takes no deadline, so that
+/// no device of a gateway can set one.
+async fn send_with_deadline(
+    store: &Messaging,
     message: route_request::Send,
-) -> Result<Option<enqueue_response::Result>, Status> {
+    MessageDeadline { ack_within_ms, note }: MessageDeadline,
+) -> Result<AcceptedMessage, ProblemDetails> {
+    let kind = Kind::ContentWithDeadline.into();
+    let item = enqueue_request::Item { kind, ack_within_ms, note, ..build_item(message) };
+    let enqueue = |request| store.answer_by_leaders(request, crate::users::PATIENCE);
+    let response = store.chats.announce(EnqueueRequest { items: vec![item] }, enqueue).await?;
+    let result = response.results.first();
+    if let Some((reason, detail)) = result.and_then(|it| it.explain_deadline_refusal()) {
+        return Err(ProblemDetails::refused_deadline(reason, detail));
+    }
+    check_result(&convert_result(result), false)
+}
+
+fn build_item(message: route_request::Send) -> enqueue_request::Item {
     let route_request::Send { from, to, message_id, ttl_ms, body, .. } = message;
-    let kind = Kind::Content.into();
-    let item = enqueue_request::Item {
-        is_from_user: from.as_ref().is_some_and(|it| it.user != switchboard_api::SYSTEM_USER),
+    enqueue_request::Item {
+        is_from_user: from.as_ref().is_some_and(|it| it.user != SYSTEM_USER),
         to,
         message_id,
         from,
         ttl_ms,
-        kind,
         body,
         device_list_version: message.device_list_version,
-    };
-    let stored = store
-        .answer_by_leaders(EnqueueRequest { items: vec![item] }, crate::users::PATIENCE)
-        .await?;
-    Ok(stored.results.into_iter().next())
+        ..enqueue_request::Item::default()
+    }
 }
 
-/// Returns OK or DUPLICATE, or the reason why the message was refused. If the message was sent
-/// twice, the first attempt may have stored it, so DUPLICATE becomes OK.
+/// Returns the result that a chat process would have given.
+fn convert_result(result: Option<&enqueue_response::Result>) -> route_response::Result {
+    let Some(&enqueue_response::Result { status, expires_at_ms, is_memory_full, .. }) = result
+    else {
+        let status = ItemStatus::Unavailable.into();
+        return route_response::Result { status, ..Default::default() };
+    };
+    route_response::Result { status, expires_at_ms, is_memory_full, ..Default::default() }
+}
+
+/// If the message was sent twice, the first attempt may have stored it, so it is no duplicate.
 fn check_result(
     result: &route_response::Result,
     is_repeated: bool,
-) -> Result<ItemStatus, ProblemDetails> {
+) -> Result<AcceptedMessage, ProblemDetails> {
     match result.status() {
-        ItemStatus::Duplicate if is_repeated => Ok(ItemStatus::Ok),
-        durable @ (ItemStatus::Ok | ItemStatus::Duplicate) => Ok(durable),
+        ItemStatus::Ok => {
+            let expires_at_ms = Some(result.expires_at_ms).filter(|at_ms| *at_ms > 0);
+            Ok(AcceptedMessage { is_duplicate: false, expires_at_ms })
+        }
+        // The store knows the expiry only while a mailbox has the message, which would reveal a block.
+        ItemStatus::Duplicate => {
+            Ok(AcceptedMessage { is_duplicate: !is_repeated, expires_at_ms: None })
+        }
         _ if result.is_memory_full => Err(switchboard_node::errors::memory_full().into()),
         refused => {
             let problem = ProblemDetails::from_item_status(refused);

@@ -35,6 +35,9 @@ pub trait BatchRequest: NodeRequest + Clone + Sync {
     /// True if a leader has decided on the item, although its status is UNAVAILABLE.
     fn is_decided(result: &Self::ItemResult) -> bool;
 
+    /// The fault of an item, if its result has the reason for a refusal.
+    fn explain(result: &Self::ItemResult) -> Option<ItemFault>;
+
     /// Tells the leader that the client has sent this request before.
     fn mark_as_repeat(&mut self);
 
@@ -51,6 +54,8 @@ macro_rules! impl_batch_request {
     (@is_decided RevokeRequest $result:ident) => { $result.revoked_at_ms > 0 };
     (@is_decided EraseRequest $result:ident) => { $result.devices > 0 };
     (@is_decided $batch:ident $result:ident) => { false };
+    (@explain EnqueueRequest $result:ident) => { $crate::item_faults::explain_deadline($result) };
+    (@explain $batch:ident $result:ident) => { None };
     // Only the results of these two can name the memory.
     (@memory_full EnqueueRequest $result:ident) => {
         Self::ItemResult { is_memory_full: true, ..$result }
@@ -105,6 +110,10 @@ macro_rules! impl_batch_request {
 
             fn is_decided(result: &Self::ItemResult) -> bool {
                 impl_batch_request!(@is_decided $batch result)
+            }
+
+            fn explain(result: &Self::ItemResult) -> Option<v1::ItemFault> {
+                impl_batch_request!(@explain $batch result)
             }
 
             fn mark_as_repeat(&mut self) {

@@ -157,7 +157,7 @@ impl Messaging {
 /// The whole call fails only if all its items have the same error.
 fn join_outcomes<R: BatchRequest>(
     outcomes: Vec<ItemOutcome<R>>,
-    find_fault: impl FnMut(usize) -> Option<ItemFault>,
+    mut find_fault: impl FnMut(usize) -> Option<ItemFault>,
 ) -> Result<R::Response, Status> {
     if let Some(Err(first)) = outcomes.first() {
         let is_same = |error: &Status| error.details() == first.details();
@@ -170,7 +170,8 @@ fn join_outcomes<R: BatchRequest>(
         Err(error) => result_after::<R>(&error),
     });
     let results = Vec::from_iter(results);
-    let faults = list_faults::<R::Item>(results.iter().map(R::status), find_fault);
+    let explain = |index: usize| R::explain(&results[index]).or_else(|| find_fault(index));
+    let faults = list_faults::<R::Item>(results.iter().map(R::status), explain);
     Ok(R::into_response(results, faults))
 }
 

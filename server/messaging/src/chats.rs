@@ -17,7 +17,7 @@ use switchboard_api::v1::{
     ConnectionChange, DeviceRef, EnqueueRequest, EnqueueResponse, ReportConnectionsRequest,
     RouteRequest, StoredMessage, WakeUpRequest, chat_service_client::ChatServiceClient,
     connection_event_service_client::ConnectionEventServiceClient, enqueue_request::Item,
-    route_response, wake_up_service_client::WakeUpServiceClient,
+    message::Kind, route_response, wake_up_service_client::WakeUpServiceClient,
 };
 use switchboard_engine::internal::{GatewayInfo, GatewayKind};
 use switchboard_node::Replicas;
@@ -64,13 +64,12 @@ impl ChatProcesses {
 
     /// Has `enqueue` store messages, and tells a chat process about them in the background. If that
     /// fails, connected devices get them when their gateway next checks their mailboxes.
-    pub(crate) async fn announce<F: Future<Output = Result<EnqueueResponse, Status>>>(
+    pub async fn announce<F: Future<Output = Result<EnqueueResponse, Status>>>(
         &self,
         request: EnqueueRequest,
         enqueue: impl FnOnce(EnqueueRequest) -> F,
     ) -> Result<EnqueueResponse, Status> {
-        let without_body = |item: &Item| Item { body: Bytes::new(), ..item.clone() };
-        let items = Vec::from_iter(request.items.iter().map(without_body));
+        let items = Vec::from_iter(request.items.iter().map(copy_for_announcement));
         let response = enqueue(request).await?;
         let is_live_chat = |it: &GatewayInfo| it.kind == GatewayKind::Chat && it.live;
         if !self.replicas.read_meta(|meta| meta.gateways().any(is_live_chat)) {
@@ -199,6 +198,16 @@ impl ChatProcesses {
         self.connections.lock().insert(address.to_owned(), connection);
         Ok(channel)
     }
+}
+
+/// Leaves out the body and the deadline, which a chat process does not need.
+fn copy_for_announcement(item: &Item) -> Item {
+    let mut copy =
+        Item { body: Bytes::new(), ack_within_ms: 0, note: Bytes::new(), ..item.clone() };
+    if copy.kind() == Kind::ContentWithDeadline {
+        copy.set_kind(Kind::Content);
+    }
+    copy
 }
 
 fn count_unannounced(messages: usize) {

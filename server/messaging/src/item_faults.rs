@@ -8,7 +8,8 @@ use std::{collections::BTreeMap, fmt::Display};
 use bytes::Bytes;
 use switchboard_api::{
     limits::{CHARGE_RECIPIENTS_MAX, DEVICES_PER_USER_MAX},
-    v1::{self, DeviceRef, ItemFault, ItemStatus},
+    reasons::DEADLINE_FORMAT_MESSAGE,
+    v1::{self, DeviceRef, ItemFault, ItemStatus, enqueue_response::DeadlineRefusal},
     validate::{self, ValidationError},
 };
 
@@ -76,12 +77,21 @@ fn check_device(device: Option<&DeviceRef>) -> Result<(), ItemFault> {
 
 impl CheckedItem for v1::enqueue_request::Item {
     fn check(&self) -> Result<(), ItemFault> {
-        let Err(error) = validate::enqueue_item(self) else { return Ok(()) };
+        let error = match validate::enqueue_item(self) {
+            Err(error) => error,
+            Ok(()) if self.ack_within_ms == 0 => return Ok(()),
+            // Only a leader of release 0.8.0 refuses a valid deadline without giving its reason.
+            Ok(()) => return Err(build_fault("ack_within_ms", DEADLINE_FORMAT_MESSAGE)),
+        };
         in_device("to", validate::destination("to", self.to.as_ref()))?;
         in_device("from", validate::device("from", self.from.as_ref()))?;
         let field = match error {
-            ValidationError::UnknownValue { field, .. } => field,
+            ValidationError::UnknownValue { field, .. }
+            | ValidationError::TextLength { field, .. } => field,
             ValidationError::BodyTooLarge { .. } => "body",
+            ValidationError::DeadlineRange { .. } => "ack_within_ms",
+            ValidationError::NoteWithoutDeadline => "note",
+            ValidationError::DeadlineKind => "kind",
             _ => "message_id",
         };
         Err(build_fault(field, error))
@@ -93,6 +103,17 @@ impl CheckedItem for v1::enqueue_request::Item {
             "the recipient has no such device: use 0 for all devices of the user",
         )
     }
+}
+
+/// Explains a message with a deadline, if its leader has given a reason for refusing it.
+pub(crate) fn explain_deadline(result: &v1::enqueue_response::Result) -> Option<ItemFault> {
+    if result.deadline_refusal() == DeadlineRefusal::Unspecified {
+        return None;
+    }
+    Some(match result.explain_deadline_refusal() {
+        Some((_, message)) => build_fault("ack_within_ms", message),
+        None => v1::enqueue_request::Item::explain_refusal(),
+    })
 }
 
 impl CheckedItem for v1::claim_request::Item {

@@ -255,8 +255,8 @@ async fn send(
     connection: &Connection,
     queued: SendLine,
 ) -> (PipeMessageId, Result<SendOutcome, DirectoryError>) {
-    let PipeMessage { id, to, body, ttl } = queued.message;
-    let result = connection.send_with_ttl(id.number, to, body, ttl).await;
+    let PipeMessage { id, to, body, options } = queued.message;
+    let result = connection.send_with(id.number, to, body, options).await;
     drop(queued.memory);
     (id, result)
 }

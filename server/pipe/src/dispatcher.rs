@@ -16,6 +16,7 @@ use crate::{
     inbox::TaskInbox,
     input::PipeInput,
     limits::{CALL_BYTES, CONNECTIONS_MAX, UNFINISHED_BYTES_MAX},
+    missed_deadlines::take_notices,
     output::PipeOutput,
     protocol::{
         LineParser, ParsedLine,
@@ -41,6 +42,8 @@ pub(crate) struct LineDispatcher {
     watches: Arc<OpenWatches>,
     /// One permit for each byte that unfinished lines may still take.
     memory: Arc<Semaphore>,
+    /// Cancelled when no more lines are read.
+    closing: CancellationToken,
     tasks: JoinSet<()>,
 }
 
@@ -62,6 +65,7 @@ impl LineDispatcher {
             used_numbers: UsedNumbers::default(),
             watches: Arc::default(),
             memory: Arc::new(Semaphore::new(UNFINISHED_BYTES_MAX)),
+            closing: CancellationToken::new(),
             tasks: JoinSet::new(),
         }
     }
@@ -117,6 +121,7 @@ impl LineDispatcher {
     }
 
     async fn finish_tasks(&mut self) -> io::Result<()> {
+        self.closing.cancel();
         for queues in self.connections.lock().values() {
             queues.update(ConnectionQueues::close);
         }
@@ -190,8 +195,9 @@ impl LineDispatcher {
                 }
                 let directory = self.directory.clone();
                 let output = self.output.clone();
+                let closing = self.closing.clone();
                 self.tasks.spawn(async move {
-                    answer_call(&directory, request, call, &output).await;
+                    answer_call(&directory, request, call, &output, &closing).await;
                     drop(memory);
                 });
             }
@@ -269,8 +275,9 @@ async fn answer_call(
     request: u64,
     call: DirectoryCall,
     output: &PipeOutput,
+    closing: &CancellationToken,
 ) {
-    if let Err(error) = try_answer_call(directory, request, call, output).await {
+    if let Err(error) = try_answer_call(directory, request, call, output, closing).await {
         output.push(&PipeEvent::failure(PipeCaller::Request(request), None, error.into()));
     }
 }
@@ -280,16 +287,26 @@ async fn try_answer_call(
     request: u64,
     call: DirectoryCall,
     output: &PipeOutput,
+    closing: &CancellationToken,
 ) -> Result<(), DirectoryError> {
     match call {
         DirectoryCall::Send { from, message } => {
-            let PipeMessage { id, to, body, ttl } = message;
+            let PipeMessage { id, to, body, options } = message;
             let caller = PipeCaller::Request(request);
-            let answer = match directory.send_with_ttl(from, id.number, to, body, ttl).await {
+            let answer = match directory.send_with(from, id.number, to, body, options).await {
                 Ok(outcome) => PipeEvent::sent(caller, &id, outcome),
                 Err(error) => PipeEvent::failure(caller, Some(&id.as_given), error.into()),
             };
             output.push(&answer);
+        }
+        DirectoryCall::TakeExpired { options } => {
+            let missed = take_notices(directory, options, closing).await?;
+            let expired = missed.iter().map(Into::into).collect();
+            output.push(&PipeEvent::Expired { request, expired });
+        }
+        DirectoryCall::AckExpired { receipts } => {
+            directory.ack_expired(receipts).await?;
+            output.push(&PipeEvent::Done { request });
         }
         DirectoryCall::Locate { user } => {
             let sessions = directory.locate(user).await?;

@@ -26,6 +26,7 @@ mod dispatcher;
 mod inbox;
 mod input;
 pub mod limits;
+mod missed_deadlines;
 mod output;
 pub mod protocol;
 mod server;

@@ -2,7 +2,9 @@
 
 use std::{num::NonZero, time::Duration};
 
-use switchboard_engine::internal::limits::{BODY_BYTES_MAX, USER_BYTES_MAX, WATCHED_USERS_MAX};
+use switchboard_engine::internal::limits::{
+    BODY_BYTES_MAX, NOTE_BYTES_MAX, USER_BYTES_MAX, WATCHED_USERS_MAX,
+};
 
 /// The longest line in either direction.
 pub const LINE_BYTES_MAX: usize = 1024 * 1024;
@@ -10,6 +12,8 @@ pub const LINE_BYTES_MAX: usize = 1024 * 1024;
 pub(crate) const FIELDS_MAX: usize = 32;
 /// An `error` does not repeat a longer `id`, `request` or `connection`.
 pub(crate) const REPEATED_BYTES_MAX: usize = 32 * 1024;
+/// The notices in one `expired` line, whatever `max` the take has.
+pub(crate) const NOTICES_PER_LINE_MAX: usize = 128;
 
 /// The default number of messages that a connection hands out ahead of their acknowledgements.
 pub const WINDOW_DEFAULT: NonZero<u16> = NonZero::new(64).unwrap();
@@ -41,6 +45,8 @@ const ESCAPE_BYTES: usize = 6;
 const _: () = {
     assert!(ESCAPE_BYTES * BODY_BYTES_MAX < LINE_BYTES_MAX / 2);
     assert!(ESCAPE_BYTES * USER_BYTES_MAX * WATCHED_USERS_MAX < LINE_BYTES_MAX / 2);
+    let notice_bytes = ESCAPE_BYTES * (NOTE_BYTES_MAX + 2 * USER_BYTES_MAX) + 512;
+    assert!(NOTICES_PER_LINE_MAX * notice_bytes < LINE_BYTES_MAX);
     assert!(3 * ESCAPE_BYTES * REPEATED_BYTES_MAX < LINE_BYTES_MAX);
     assert!(LINE_BYTES_MAX + CALL_BYTES <= UNFINISHED_BYTES_MAX);
     assert!(DELIVERY_BACKLOG_BYTES_MAX < OUTPUT_BACKLOG_BYTES_MAX);

@@ -5,11 +5,13 @@ use super::{
     message_id, or_default_up_to, user,
 };
 use crate::{
-    SYSTEM_USER, limits,
+    DEADLINE_NAMESPACE, SYSTEM_USER, limits, reasons,
     v1::{
         self, AccessPolicy, ClaimKeysRequest, DeviceList, EnqueueRequest, PublishKeysRequest,
         RegisterRequest, RemoveDeviceRequest, Report, ValueRef, ValueWrite, ack_request,
-        change_access_request, claim_request, message, register_request, release_request,
+        change_access_request, claim_request,
+        enqueue_response::DeadlineRefusal,
+        message, register_request, release_request,
         value_write::{Condition, Expiry, Operation},
     },
 };
@@ -39,6 +41,29 @@ impl ack_request::Item {
     #[must_use]
     pub fn needs_request_id(&self) -> bool {
         self.empties_mailbox() || (self.epoch == 0 && self.up_to_seq > 0)
+    }
+}
+
+impl v1::enqueue_response::Result {
+    /// The reason and the message of an error, if the deadline of a valid item has made it INVALID.
+    /// Call it only for an item with a deadline.
+    #[must_use]
+    pub fn explain_deadline_refusal(&self) -> Option<(&'static str, &'static str)> {
+        if self.status() != v1::ItemStatus::Invalid {
+            return None;
+        }
+        match self.deadline_refusal() {
+            DeadlineRefusal::UnknownDevice => None,
+            DeadlineRefusal::NoMemory => Some((
+                reasons::TOO_MANY_DEADLINES,
+                "no memory is left for a deadline: take and acknowledge the notices of missed ones, \
+                 or send without a deadline",
+            )),
+            // A node of release 0.8.0 gives no reason.
+            DeadlineRefusal::FormatTooOld | DeadlineRefusal::Unspecified => {
+                Some((reasons::FORMAT_TOO_OLD, reasons::DEADLINE_FORMAT_MESSAGE))
+            }
+        }
     }
 }
 
@@ -80,7 +105,22 @@ pub fn enqueue_item(item: &v1::enqueue_request::Item) -> Result<(), ValidationEr
     if message::Kind::try_from(item.kind).is_err() {
         return Err(ValidationError::UnknownValue { field: "kind", value: item.kind });
     }
-    body(&item.body)
+    body(&item.body)?;
+    if item.kind() == message::Kind::ContentWithDeadline {
+        return deadline(item.ack_within_ms, &item.note);
+    }
+    if item.ack_within_ms > 0 {
+        return Err(ValidationError::DeadlineKind);
+    }
+    if item.note.is_empty() { Ok(()) } else { Err(ValidationError::NoteWithoutDeadline) }
+}
+
+/// Checks the deadline of a message: 1 ms to 30 days, and a note of at most 1 KiB.
+pub fn deadline(ack_within_ms: u64, note: &[u8]) -> Result<(), ValidationError> {
+    if !(1..=limits::DEADLINE_MS_MAX).contains(&ack_within_ms) {
+        return Err(ValidationError::DeadlineRange { ack_within_ms });
+    }
+    check_length("note", note, 0, limits::NOTE_BYTES_MAX)
 }
 
 /// Checks an item of `Claim`, except its push token: an invalid push token must not prevent a
@@ -257,6 +297,9 @@ fn other_user(own: &[u8], other: &[u8]) -> Result<(), ValidationError> {
 pub fn value_ref(name: &ValueRef) -> Result<(), ValidationError> {
     check_length("user", &name.user, 0, limits::USER_BYTES_MAX)?;
     check_length("namespace", &name.namespace, 0, limits::NAMESPACE_BYTES_MAX)?;
+    if name.namespace == DEADLINE_NAMESPACE {
+        return Err(ValidationError::ReservedNamespace);
+    }
     check_length("key", &name.key, 0, limits::VALUE_KEY_BYTES_MAX)
 }
 

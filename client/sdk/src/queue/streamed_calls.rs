@@ -27,7 +27,8 @@ impl EnqueueCall {
     /// The length of an item's variable parts.
     pub(crate) fn item_bytes(item: &enqueue_request::Item) -> usize {
         let user_bytes = |device: &Option<DeviceRef>| device.as_ref().map_or(0, |it| it.user.len());
-        item.body.len() + item.message_id.len() + user_bytes(&item.to) + user_bytes(&item.from)
+        let names = user_bytes(&item.to) + user_bytes(&item.from);
+        item.body.len() + item.note.len() + item.message_id.len() + names
     }
 
     pub(crate) fn size_of(items: &[enqueue_request::Item]) -> CallSize {

@@ -74,6 +74,7 @@ impl QueuedSend {
             kind: Kind::Content.into(),
             body: send.body,
             device_list_version: send.device_list_version,
+            ..enqueue_request::Item::default()
         };
         let Send { id, to_own_devices, receipt_to, .. } = send;
         Self { id, key, item, to_own_devices, receipt_to }
@@ -191,7 +192,7 @@ impl OrderedSends {
         let mut actions = SendActions::default();
         actions.answers.reserve(call.len());
         for (index, send) in call.iter().enumerate() {
-            let ItemOutcome { status, at_ms, is_memory_full } =
+            let ItemOutcome { status, at_ms, expires_at_ms, is_memory_full } =
                 outcomes.get(index).copied().unwrap_or(ItemOutcome::MISSING);
             self.items -= 1;
             self.bytes -= send.item.body.len();
@@ -207,6 +208,7 @@ impl OrderedSends {
                     id,
                     status,
                     at_ms,
+                    expires_at_ms,
                     is_memory_full,
                     retry_after_ms: 0,
                 });

@@ -26,11 +26,11 @@ fn answer_statuses(actions: &SendActions) -> Vec<(u64, ItemStatus)> {
     actions.answers.iter().map(|answer| (answer.id, answer.status())).collect()
 }
 
-const OK: ItemOutcome = ItemOutcome { status: ItemStatus::Ok, at_ms: 5, is_memory_full: false };
+const OK: ItemOutcome = ItemOutcome { status: ItemStatus::Ok, at_ms: 5, ..ItemOutcome::MISSING };
 const UNAVAILABLE: ItemOutcome =
-    ItemOutcome { status: ItemStatus::Unavailable, at_ms: 0, is_memory_full: false };
+    ItemOutcome { status: ItemStatus::Unavailable, at_ms: 0, ..ItemOutcome::MISSING };
 const MAILBOX_FULL: ItemOutcome =
-    ItemOutcome { status: ItemStatus::MailboxFull, at_ms: 0, is_memory_full: false };
+    ItemOutcome { status: ItemStatus::MailboxFull, at_ms: 0, ..ItemOutcome::MISSING };
 
 #[test]
 fn one_batch_of_a_key_is_at_the_store_and_other_keys_do_not_wait() {
@@ -60,7 +60,11 @@ fn a_permanent_refusal_does_not_delay_later_messages() {
 fn a_refusal_for_memory_keeps_its_cause() {
     let mut sends = OrderedSends::default();
     let mut first = sends.accept(vec![new_send(1, 1, 9)], 0);
-    let refused = ItemOutcome { status: ItemStatus::Overloaded, at_ms: 0, is_memory_full: true };
+    let refused = ItemOutcome {
+        status: ItemStatus::Overloaded,
+        is_memory_full: true,
+        ..ItemOutcome::MISSING
+    };
     assert!(sends.complete(&first.calls.remove(0), &[refused]).answers[0].is_memory_full);
 }
 

@@ -75,7 +75,7 @@ mod tests {
     }
 
     fn outcome(status: ItemStatus) -> ItemOutcome {
-        ItemOutcome { status, at_ms: 7, is_memory_full: false }
+        ItemOutcome { status, at_ms: 7, ..ItemOutcome::MISSING }
     }
 
     #[test]

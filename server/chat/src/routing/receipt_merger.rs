@@ -223,6 +223,7 @@ fn receipt_item(receipt: &PendingReceipt) -> enqueue_request::Item {
         body: body.encode_to_vec().into(),
         device_list_version: None,
         is_from_user: true,
+        ..enqueue_request::Item::default()
     }
 }
 
@@ -246,13 +247,14 @@ fn receipt_id(message_id: &[u8], by_user: &[u8], by_device: u32, state: State) -
 mod tests {
     use super::*;
 
-    const OK: ItemOutcome = ItemOutcome { status: ItemStatus::Ok, at_ms: 9, is_memory_full: false };
+    const OK: ItemOutcome =
+        ItemOutcome { status: ItemStatus::Ok, at_ms: 9, ..ItemOutcome::MISSING };
     const DUPLICATE: ItemOutcome =
-        ItemOutcome { status: ItemStatus::Duplicate, at_ms: 4, is_memory_full: false };
+        ItemOutcome { status: ItemStatus::Duplicate, at_ms: 4, ..ItemOutcome::MISSING };
     const UNAVAILABLE: ItemOutcome =
-        ItemOutcome { status: ItemStatus::Unavailable, at_ms: 0, is_memory_full: false };
+        ItemOutcome { status: ItemStatus::Unavailable, at_ms: 0, ..ItemOutcome::MISSING };
     const MAILBOX_FULL: ItemOutcome =
-        ItemOutcome { status: ItemStatus::MailboxFull, at_ms: 0, is_memory_full: false };
+        ItemOutcome { status: ItemStatus::MailboxFull, at_ms: 0, ..ItemOutcome::MISSING };
 
     fn request(id: u64, state: State, messages: &[u8]) -> route_request::Receipts {
         let device =

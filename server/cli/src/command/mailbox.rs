@@ -161,7 +161,7 @@ impl MailboxPeekArgs {
     /// Formats a message both as a JSON object and as a table row.
     fn to_json_and_row(&self, message: &v1::Message) -> (impl Serialize + use<>, Vec<String>) {
         let kind = match message.kind() {
-            message::Kind::Content => "content",
+            message::Kind::Content | message::Kind::ContentWithDeadline => "content",
             message::Kind::Receipt => "receipt",
         };
         let from = message.from.as_ref();

@@ -1,13 +1,20 @@
 //! Enqueues messages at the leader of their recipients' shards.
 
 use switchboard_api::{
-    v1::{self, ItemStatus, enqueue_request::Item, enqueue_response::Result as EnqueueResult},
+    shard_of,
+    v1::{
+        self, ItemStatus,
+        enqueue_request::Item,
+        enqueue_response::{DeadlineRefusal, Result as EnqueueResult},
+        message::Kind,
+    },
     validate,
 };
 use switchboard_engine::{
     CommandStatus,
     internal::{
-        Command, Enqueue, EnqueueForDevices, EnqueueFromUser, EnqueueReply, MetaState, Reply,
+        Command, Enqueue, EnqueueForDevices, EnqueueFromUser, EnqueueReply, EnqueueWithDeadline,
+        FormatFeature, META_GROUP, MessageDeadline, MetaState, Reply,
     },
 };
 use switchboard_node::{BatchProposal, ProposalFailure};
@@ -27,6 +34,7 @@ struct EnqueueInFlight {
     franked: Option<FrankedMessage>,
     /// True if the recipient has muted the sender.
     is_muted: bool,
+    has_deadline: bool,
 }
 
 /// Why a message has no reply.
@@ -34,6 +42,7 @@ struct EnqueueInFlight {
 enum EnqueueFailure {
     Status(ItemStatus),
     MemoryFull,
+    FormatTooOld,
 }
 
 impl From<ProposalFailure> for EnqueueFailure {
@@ -59,7 +68,7 @@ impl Mailboxes {
         }
         self.held_removals.note_messages(request.items.iter().map(|it| convert::user_of(&it.to)));
 
-        let build = |item| self.build_enqueue(item).map_err(EnqueueFailure::Status);
+        let build = |item| self.build_enqueue(item, &shards);
         let commands = request.items.into_iter().map(build);
         let proposal = BatchProposal::propose_to_working_shards(&self.replicas, commands);
         let replies = proposal.replies().await.into_call_replies()?;
@@ -76,18 +85,33 @@ impl Mailboxes {
         Ok(v1::EnqueueResponse { results, ..Default::default() })
     }
 
-    fn build_enqueue(&self, item: Item) -> Result<Command, ItemStatus> {
-        validate::enqueue_item(&item).map_err(|fault| fault.status())?;
+    fn build_enqueue(
+        &self,
+        item: Item,
+        shards: &ReplicasByShard,
+    ) -> Result<Command, EnqueueFailure> {
+        let refuse = |fault: validate::ValidationError| EnqueueFailure::Status(fault.status());
+        validate::enqueue_item(&item).map_err(refuse)?;
         let to = decode_device(item.to);
         let enqueue = Enqueue {
             to_user: to.user,
             to_device: to.device,
-            message_id: validate::message_id(&item.message_id).map_err(|fault| fault.status())?,
+            message_id: validate::message_id(&item.message_id).map_err(refuse)?,
             from: decode_device(item.from),
             ttl_ms: validate::ttl_ms(item.ttl_ms),
             kind: decode_message_kind(item.kind),
             body: item.body,
         };
+        if item.ack_within_ms > 0 {
+            let deadline = MessageDeadline { ack_within_ms: item.ack_within_ms, note: item.note };
+            return Ok(Command::EnqueueWithDeadline(EnqueueWithDeadline {
+                deadline: Box::new(deadline),
+                memory_bytes_max: self.find_limit_for_deadline(&enqueue.to_user, shards)?,
+                default_policy: item.is_from_user.then_some(self.default_policy),
+                device_list_version: item.device_list_version,
+                enqueue,
+            }));
+        }
         if item.is_from_user {
             let checked =
                 EnqueueFromUser::new(self.default_policy, item.device_list_version, enqueue);
@@ -99,16 +123,39 @@ impl Mailboxes {
         }
         Ok(Command::Enqueue(enqueue))
     }
+
+    /// Returns the memory limit for the values of the recipient's shard.
+    fn find_limit_for_deadline(
+        &self,
+        recipient: &[u8],
+        shards: &ReplicasByShard,
+    ) -> Result<u64, EnqueueFailure> {
+        let shard = shard_of(recipient, (shards.len() as u32).max(1));
+        let replica = shards.get(shard as usize).and_then(Option::as_ref);
+        // The meta group may lag behind the shard here, or the shard behind the meta group.
+        let has_format = self.replicas.supports(FormatFeature::Deadlines)
+            || replica.is_some_and(|it| it.shard().supports(FormatFeature::Deadlines));
+        if !has_format {
+            return Err(EnqueueFailure::FormatTooOld);
+        }
+        // A command without a replica here is refused, unless the replica arrives meanwhile.
+        Ok(self.replicas.value_bytes_max(replica.map_or(META_GROUP, |it| it.id())))
+    }
 }
 
 impl EnqueueInFlight {
     fn new(item: &Item, shards: &ReplicasByShard) -> Self {
-        let incomplete = Self { franked: None, is_muted: false };
+        let has_deadline = item.ack_within_ms > 0;
+        let incomplete = Self { franked: None, is_muted: false, has_deadline };
         let Some(from) = &item.from else { return incomplete };
         let Some(to) = &item.to else { return incomplete };
-        let is_muted = item.kind() == v1::message::Kind::Content
+        let is_muted = item.kind() != Kind::Receipt
             && find_shard(shards, &to.user).is_some_and(|it| it.is_muted(&to.user, &from.user));
-        Self { franked: FrankedMessage::new(&from.user, &to.user, &item.body), is_muted }
+        Self {
+            franked: FrankedMessage::new(&from.user, &to.user, &item.body),
+            is_muted,
+            has_deadline,
+        }
     }
 
     fn build_result(
@@ -118,6 +165,12 @@ impl EnqueueInFlight {
         meta: &MetaState,
     ) -> EnqueueResult {
         let mut result = match reply.map(Reply::for_caller) {
+            Ok(Reply::Enqueued(enqueued))
+                if self.has_deadline && enqueued.status == CommandStatus::Invalid =>
+            {
+                refusal_result(DeadlineRefusal::UnknownDevice)
+            }
+            Ok(Reply::Value(_)) => refusal_result(DeadlineRefusal::NoMemory),
             Ok(Reply::Enqueued(enqueued)) => enqueue_result(enqueued, meta),
             Ok(Reply::NotAllowed) => {
                 count_kept_out("not_allowed");
@@ -126,6 +179,7 @@ impl EnqueueInFlight {
             Ok(other) => v1::EnqueueRequest::status_only_result(status_of(&Ok(other))),
             Err(EnqueueFailure::Status(status)) => v1::EnqueueRequest::status_only_result(status),
             Err(EnqueueFailure::MemoryFull) => v1::EnqueueRequest::memory_full_result(),
+            Err(EnqueueFailure::FormatTooOld) => refusal_result(DeadlineRefusal::FormatTooOld),
         };
         result.is_muted = self.is_muted;
         // Only a message that is pushed needs its tag now.
@@ -144,7 +198,7 @@ impl EnqueueInFlight {
 
 fn begin_spans(request: &v1::EnqueueRequest) -> BatchSpans {
     let traced = request.items.iter().map(|item| {
-        let is_receipt = item.kind() == v1::message::Kind::Receipt;
+        let is_receipt = item.kind() == Kind::Receipt;
         TracedItem::in_mailbox(is_receipt, &item.message_id, &item.body)
     });
     BatchSpans::begin(TraceStep::Commit, traced)
@@ -152,6 +206,12 @@ fn begin_spans(request: &v1::EnqueueRequest) -> BatchSpans {
 
 fn count_kept_out(reason: &'static str) {
     metrics::counter!("switchboard_store_kept_out_total", "reason" => reason).increment(1);
+}
+
+/// The refusal is final. If the sender repeated the message by itself, later ones would have overtaken it.
+fn refusal_result(refusal: DeadlineRefusal) -> EnqueueResult {
+    let result = v1::EnqueueRequest::status_only_result(ItemStatus::Invalid);
+    EnqueueResult { deadline_refusal: refusal.into(), ..result }
 }
 
 fn enqueue_result(enqueued: EnqueueReply, meta: &MetaState) -> EnqueueResult {
@@ -187,8 +247,6 @@ fn enqueue_result(enqueued: EnqueueReply, meta: &MetaState) -> EnqueueResult {
         sessions,
         enqueued_at_ms: enqueued.enqueued_at_ms,
         expires_at_ms: enqueued.expires_at_ms,
-        franking_tag: bytes::Bytes::new(),
-        is_muted: false,
-        is_memory_full: false,
+        ..EnqueueResult::default()
     }
 }

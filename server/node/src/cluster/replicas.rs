@@ -462,6 +462,11 @@ impl Replicas {
         self.raft.log().space().level != SpaceLevel::Ample
     }
 
+    /// The memory that the values of a group may take.
+    pub fn value_bytes_max(&self, group: GroupId) -> u64 {
+        self.memory_shares().value_bytes_max(group)
+    }
+
     /// How far each shard may grow in memory.
     pub(crate) fn memory_shares(&self) -> Arc<MemoryShares> {
         self.memory.shares(&self.raft)

@@ -1,12 +1,12 @@
 //! The lines that the gateway writes.
 
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use switchboard_api::text_id::derive_message_id;
 use switchboard_engine::{
-    ALL_DEVICES, DeviceId,
-    directory::{Devices, SenderRule},
+    ALL_DEVICES, DeviceId, ExpiryReceipt, TakeOptions,
+    directory::{Devices, SendOptions, SenderRule},
     internal::AccessPolicy,
 };
 use uuid::Uuid;
@@ -51,7 +51,7 @@ pub(crate) struct PipeMessage {
     pub(crate) id: PipeMessageId,
     pub(crate) to: Devices,
     pub(crate) body: Vec<u8>,
-    pub(crate) ttl: Duration,
+    pub(crate) options: SendOptions,
 }
 
 /// A call that needs no connection, and has one answer.
@@ -65,6 +65,8 @@ pub(crate) enum DirectoryCall {
     Erase { user: Bytes },
     SetPolicy { user: Bytes, policy: AccessPolicy },
     SetSenderRule { user: Bytes, sender: Bytes, rule: SenderRule },
+    TakeExpired { options: TakeOptions },
+    AckExpired { receipts: Vec<ExpiryReceipt> },
 }
 
 impl PipeCommand {
@@ -139,9 +141,24 @@ impl PipeMessage {
             Some(Base64Field(bytes)) => bytes,
             None => fields.required::<String>("text")?.into_bytes(),
         };
-        let ttl = fields.optional("ttl_ms")?.unwrap_or(Duration::MAX);
-        Ok(Self { id, to, body, ttl })
+        Ok(Self { id, to, body, options: read_send_options(fields)? })
     }
+}
+
+fn read_send_options(fields: &mut LineFields<'_>) -> Result<SendOptions, String> {
+    let mut options = SendOptions::new();
+    if let Some(ttl) = fields.optional("ttl_ms")? {
+        options = options.ttl(ttl);
+    }
+    if let Some(time) = fields.optional("ack_within_ms")? {
+        options = options.ack_within(time);
+    }
+    if let Some(Base64Field(note)) = fields.optional("note_base64")? {
+        options = options.note(note);
+    } else if let Some(JsonText(note)) = fields.optional("note")? {
+        options = options.note(&*note);
+    }
+    Ok(options)
 }
 
 impl DirectoryCall {
@@ -174,15 +191,32 @@ impl DirectoryCall {
                 sender: fields.required("sender")?,
                 rule: fields.required("rule")?,
             },
+            "take_expired" => Self::TakeExpired { options: read_take_options(fields)? },
+            "ack_expired" => Self::AckExpired { receipts: fields.required("receipts")? },
             _ => {
                 return Err(format!(
                     "unknown type {}: must be connect, send, ack, close, locate, devices, watch, \
-                     unwatch, revoke, remove_device, erase, set_policy, set_sender_rule or health",
+                     unwatch, revoke, remove_device, erase, set_policy, set_sender_rule, \
+                     take_expired, ack_expired or health",
                     quote(kind)
                 ));
             }
         })
     }
+}
+
+fn read_take_options(fields: &mut LineFields<'_>) -> Result<TakeOptions, String> {
+    let mut options = TakeOptions::new();
+    if let Some(max) = fields.optional::<u64>("max")? {
+        options = options.max(usize::try_from(max).unwrap_or(usize::MAX));
+    }
+    if let Some(lease) = fields.optional("lease_ms")? {
+        options = options.lease(lease);
+    }
+    if let Some(wait) = fields.optional("wait_ms")? {
+        options = options.wait(wait);
+    }
+    Ok(options)
 }
 
 fn read_ack_target(fields: &mut LineFields<'_>) -> Result<AckTarget, String> {

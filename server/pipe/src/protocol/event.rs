@@ -11,8 +11,8 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde::{Serialize, Serializer};
 use serde_json::ser::Formatter;
 use switchboard_engine::{
-    DirectoryError, MessageKind,
-    directory::{ConnectionEnd, DeviceSession, DeviceStatus, Message, SendOutcome},
+    DirectoryError, ExpiryReceipt, MessageKind,
+    directory::{ConnectionEnd, DeviceSession, DeviceStatus, Message, MissedDeadline, SendOutcome},
 };
 use uuid::Uuid;
 
@@ -39,6 +39,8 @@ pub(crate) enum PipeEvent<'a> {
         id: &'a RepeatedValue,
         #[serde(serialize_with = "serialize_uuid")]
         message_id: Uuid,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        expires_at_ms: Option<u64>,
         #[serde(skip_serializing_if = "Not::not")]
         is_repeat: bool,
         #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -61,6 +63,10 @@ pub(crate) enum PipeEvent<'a> {
     Devices {
         request: u64,
         devices: Vec<DeviceFields>,
+    },
+    Expired {
+        request: u64,
+        expired: Vec<NoticeFields<'a>>,
     },
     Revoked {
         request: u64,
@@ -106,9 +112,17 @@ impl<'a> PipeEvent<'a> {
     }
 
     pub(crate) fn sent(caller: PipeCaller, id: &'a PipeMessageId, outcome: SendOutcome) -> Self {
-        let SendOutcome { is_repeat, full_mailboxes, .. } = outcome;
+        let SendOutcome { is_repeat, full_mailboxes, expires_at, .. } = outcome;
+        let expires_at_ms = expires_at.map(to_unix_ms);
         let message_id = Uuid::from_u128(id.number);
-        Self::Sent { caller, id: &id.as_given, message_id, is_repeat, full_mailboxes }
+        Self::Sent {
+            caller,
+            id: &id.as_given,
+            message_id,
+            expires_at_ms,
+            is_repeat,
+            full_mailboxes,
+        }
     }
 
     /// `id` is that of the message, if the call was a send.
@@ -233,6 +247,45 @@ impl From<&DeviceStatus> for DeviceFields {
     }
 }
 
+#[derive(Serialize)]
+pub(crate) struct NoticeFields<'a> {
+    user: NameField<'a>,
+    from: NameField<'a>,
+    from_device: u16,
+    #[serde(serialize_with = "serialize_uuid")]
+    id: Uuid,
+    #[serde(flatten)]
+    note: NoteField<'a>,
+    expired_at_ms: u64,
+    #[serde(serialize_with = "serialize_as_string")]
+    receipt: ExpiryReceipt,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "snake_case")]
+enum NoteField<'a> {
+    Note(&'a str),
+    NoteBase64(String),
+}
+
+impl<'a> From<&'a MissedDeadline> for NoticeFields<'a> {
+    fn from(missed: &'a MissedDeadline) -> Self {
+        let note = match str::from_utf8(missed.note()) {
+            Ok(text) => NoteField::Note(text),
+            Err(_) => NoteField::NoteBase64(BASE64_STANDARD.encode(missed.note())),
+        };
+        Self {
+            user: NameField(missed.recipient()),
+            from: NameField(&missed.sender().user),
+            from_device: missed.sender().device,
+            id: Uuid::from_u128(missed.id()),
+            note,
+            expired_at_ms: to_unix_ms(missed.expired_at()),
+            receipt: missed.receipt(),
+        }
+    }
+}
+
 pub(crate) fn to_unix_ms(time: SystemTime) -> u64 {
     let since_epoch = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
@@ -289,6 +342,7 @@ impl From<DirectoryError> for FailureCause {
             DirectoryError::UserHasKeys { .. } => "user_has_keys",
             DirectoryError::TooManyRules { .. } => "too_many_rules",
             DirectoryError::TooManyWatchedUsers { .. } => "too_many_watched_users",
+            DirectoryError::TooManyDeadlines => "too_many_deadlines",
             DirectoryError::UnknownDevice { .. } => "unknown_device",
             DirectoryError::NotAllowed { .. } => "not_allowed",
             DirectoryError::MailboxFull { .. } => "mailbox_full",

@@ -16,7 +16,7 @@ use serde::{
 };
 use serde_json::value::RawValue;
 use switchboard_api::text_id;
-use switchboard_engine::{directory::SenderRule, internal::AccessPolicy};
+use switchboard_engine::{ExpiryReceipt, directory::SenderRule, internal::AccessPolicy};
 
 use crate::limits::{FIELDS_MAX, REPEATED_BYTES_MAX};
 
@@ -239,6 +239,15 @@ impl FieldValue<'_> for Vec<Bytes> {
     fn parse(json: &str) -> Option<Self> {
         let names: Vec<&RawValue> = serde_json::from_str(json).ok()?;
         names.iter().map(|name| Bytes::parse(name.get())).collect()
+    }
+}
+
+impl FieldValue<'_> for Vec<ExpiryReceipt> {
+    const EXPECTED: &'static str = "an array with the `receipt` strings of an `expired` line";
+
+    fn parse(json: &str) -> Option<Self> {
+        let texts: Vec<JsonText<'_>> = serde_json::from_str(json).ok()?;
+        texts.iter().map(|JsonText(text)| text.parse().ok()).collect()
     }
 }
 

@@ -2,6 +2,7 @@
 //! the directory through the pipe, and the tests of the binary cover its process.
 
 mod bad_input;
+mod deadlines;
 mod flow;
 mod parent;
 mod web_gateways;

@@ -2,6 +2,7 @@
 //! through the pipe.
 
 mod acks_up_to;
+mod deadlines;
 mod devices;
 mod faults;
 mod mailboxes;
@@ -100,6 +101,11 @@ async fn run_suite(directories: [Directory; 3]) -> Setup {
         pushes::check_pushed_messages_equal_fetched_ones(&setup).boxed_local(),
         pushes::check_each_device_follows_its_own_mailbox(&setup).boxed_local(),
         pushes::check_expiry_of_a_pushed_message(&setup).boxed_local(),
+        deadlines::check_only_unacknowledged_messages_give_notices(&setup).boxed_local(),
+        deadlines::check_notices_come_until_they_are_acknowledged(&setup).boxed_local(),
+        deadlines::check_blocked_send_looks_the_same(&setup).boxed_local(),
+        deadlines::check_real_expiry(&setup).boxed_local(),
+        deadlines::check_bad_input(&setup).boxed_local(),
         devices::check_message_for_one_device(&setup).boxed_local(),
         devices::check_user_who_has_only_the_app(&setup).boxed_local(),
         devices::check_list(&setup).boxed_local(),

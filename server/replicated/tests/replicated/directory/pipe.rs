@@ -12,9 +12,11 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use serde_json::{Value, json};
 use switchboard_engine::{
-    DeviceId, Directory,
-    directory::{DeviceSession, DeviceStatus, SenderRule},
-    internal::{AccessPolicy, Ack, Enqueue, Page, directory_backend::*},
+    DeviceId, Directory, ExpiryReceipt,
+    directory::{DeviceSession, DeviceStatus, MissedDeadline, SenderRule},
+    internal::{
+        AccessPolicy, Ack, Enqueue, MessageDeadline, Page, TakeRequest, directory_backend::*,
+    },
 };
 use uuid::Uuid;
 
@@ -64,7 +66,7 @@ impl PipedDirectory {
     }
 
     /// Uses the sender's connection if this directory has it.
-    async fn send(&self, message: Enqueue) -> Value {
+    async fn send(&self, message: Enqueue, deadline: Option<Box<MessageDeadline>>) -> Value {
         let mut line = json!({
             "type": "send",
             "id": Uuid::from_bytes(message.message_id).to_string(),
@@ -75,6 +77,13 @@ impl PipedDirectory {
         match str::from_utf8(&message.body) {
             Ok(text) => line["text"] = text.into(),
             Err(_) => line["base64"] = BASE64_STANDARD.encode(&message.body).into(),
+        }
+        if let Some(deadline) = deadline {
+            line["ack_within_ms"] = deadline.ack_within_ms.into();
+            match str::from_utf8(&deadline.note) {
+                Ok(text) => line["note"] = text.into(),
+                Err(_) => line["note_base64"] = BASE64_STANDARD.encode(&deadline.note).into(),
+            }
         }
         if let Some(connection) = self.connections.find_newest(&message.from)
             && connection.is_open_at(&self.gateways)
@@ -105,14 +114,22 @@ impl DirectoryBackend for PipedDirectory {
         Box::pin(async { Ok(Box::new(gateway) as Box<dyn GatewayBackend>) })
     }
 
-    fn enqueue(&self, message: Enqueue, _: bool) -> DirectoryFuture<'_, EnqueueResult> {
+    fn enqueue(
+        &self,
+        message: Enqueue,
+        _: bool,
+        deadline: Option<Box<MessageDeadline>>,
+    ) -> DirectoryFuture<'_, EnqueueResult> {
         Box::pin(async move {
-            let answer = self.send(message).await;
+            let answer = self.send(message, deadline).await;
             Ok(match (answer["type"].as_str().unwrap(), answer["code"].as_str()) {
                 ("sent", _) if answer["is_repeat"] == true => EnqueueResult::Repeat,
                 ("sent", _) => {
                     let full: Option<_> = field(&answer, "full_mailboxes");
-                    EnqueueResult::Stored { full_mailboxes: full.unwrap_or_default() }
+                    EnqueueResult::Stored {
+                        full_mailboxes: full.unwrap_or_default(),
+                        expires_at_ms: field(&answer, "expires_at_ms"),
+                    }
                 }
                 ("refused", Some("mailbox_full")) => EnqueueResult::MailboxFull,
                 ("refused", Some("not_allowed")) => EnqueueResult::NotAllowed,
@@ -134,6 +151,28 @@ impl DirectoryBackend for PipedDirectory {
 
     fn ack(&self, ack: Ack, _: AckTiming) -> DirectoryFuture<'_, bool> {
         Box::pin(async move { Ok(self.connections.get(ack.epoch).ack(&ack).await) })
+    }
+
+    fn take_expired(&self, request: TakeRequest) -> DirectoryFuture<'_, Vec<MissedDeadline>> {
+        let line = json!({
+            "type": "take_expired",
+            "max": request.max,
+            "lease_ms": request.lease.as_millis() as u64,
+            "wait_ms": request.wait.as_millis() as u64,
+        });
+        Box::pin(async move {
+            let notices: Vec<Value> = field(&self.link.call(line).await, "expired");
+            Ok(notices.iter().map(lines::read_notice).collect())
+        })
+    }
+
+    fn ack_expired(&self, receipts: Vec<ExpiryReceipt>) -> DirectoryFuture<'_, ()> {
+        let receipts = Vec::from_iter(receipts.iter().map(ExpiryReceipt::to_string));
+        Box::pin(async move {
+            let answer = self.link.call(json!({"type": "ack_expired", "receipts": receipts})).await;
+            assert_eq!(answer["type"], "done", "{answer}");
+            Ok(())
+        })
     }
 
     fn locate(&self, user: Bytes) -> DirectoryFuture<'_, Vec<DeviceSession>> {

@@ -6,10 +6,10 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use switchboard_engine::{
     ALL_DEVICES, DeviceId, MessageKind, Session,
-    directory::{DeviceSession, DeviceStatus},
+    directory::{DeviceSession, DeviceStatus, MissedDeadline},
     internal::{
-        StoredMessage,
-        directory_backend::{device_session, device_status},
+        DeadlineData, StoredMessage,
+        directory_backend::{device_session, device_status, missed_deadline},
     },
 };
 use uuid::Uuid;
@@ -48,6 +48,17 @@ pub(super) fn read_message(line: &Value) -> StoredMessage {
         kind: MessageKind::Content,
         body: read_bytes(line.get("text").unwrap_or(line)),
     }
+}
+
+pub(super) fn read_notice(fields: &Value) -> MissedDeadline {
+    let note = fields.get("note").cloned().unwrap_or(json!({"base64": fields["note_base64"]}));
+    let data = DeadlineData {
+        message_id: Uuid::parse_str(&field::<String>(fields, "id")).unwrap().into_bytes(),
+        from: DeviceId::new(read_bytes(&fields["from"]), field(fields, "from_device")),
+        note: read_bytes(&note),
+    };
+    let receipt = field::<String>(fields, "receipt").parse().unwrap();
+    missed_deadline(read_bytes(&fields["user"]), data, field(fields, "expired_at_ms"), receipt)
 }
 
 pub(super) fn create_session(device: DeviceId, epoch: u64) -> Session {
