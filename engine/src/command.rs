@@ -10,6 +10,7 @@ pub mod api_key;
 pub mod cell;
 mod cell_map;
 mod check;
+mod deadline;
 pub(crate) mod device;
 pub mod device_keys;
 mod entry;
@@ -17,6 +18,7 @@ mod intent;
 pub mod mailbox;
 mod mark;
 pub mod meta;
+mod notice;
 pub mod placement;
 pub(crate) mod reply;
 pub mod revocation;
@@ -36,6 +38,7 @@ pub use access::{
 pub use api_key::{AddApiKey, ApiKeyId, RemoveApiKey};
 pub use cell::{CellCommand, CellGateways};
 pub use cell_map::{CellId, CellInfo, CellMap, CellMove, CellPhase, ShardOwner};
+pub use deadline::{EnqueueWithDeadline, MessageDeadline};
 pub use device::{ALL_DEVICES, DeviceId, PRIMARY_DEVICE, Session, is_valid_user};
 pub use device_keys::{ClaimKey, EnqueueForDevices, PublishKeys, SetDeviceList, SetListedDevices};
 pub use entry::{DecodedCommand, EntryBuilder, EntryReader, PushError};
@@ -44,6 +47,7 @@ pub use intent::PlacementIntent;
 pub use mailbox::{Ack, Enqueue, MessageKind, Purge, RecordHead, RecordRef};
 pub use mark::{CancelClaim, MarkId, MarkedCommand};
 pub use meta::{EndIncarnation, GatewayKind, InitCluster, RaiseFormat, RegisterGateway, SetNode};
+pub use notice::{AckNotices, SetExpiryRule};
 pub use placement::{
     BeginMoves, EndMove, MoveEnd, MoveStep, NodeState, NoteMove, ReadmitNode, ReplicaMove,
     SetNodeState, SetPlacement,
@@ -159,6 +163,9 @@ commands! {
     /// Like `Enqueue`, but subject to the recipient's policy and to the sender's share.
     36 EnqueueFromUser(c: EnqueueFromUser), shard: &c.enqueue.to_user, stores: true,
         refusal: |status| Reply::Enqueued(EnqueueReply::refused(status));
+    /// Like the other enqueues, and gives a notice unless a device acknowledges the message in time.
+    64 EnqueueWithDeadline(c: EnqueueWithDeadline), shard: &c.enqueue.to_user, stores: true,
+        refusal: |status| Reply::Enqueued(EnqueueReply::refused(status));
     /// Changes the access list, the budgets or the reports of the given user.
     28 Access(user: Bytes, c: AccessCommand), shard: user,
         stores: matches!(c, AccessCommand::AddReport(..));
@@ -176,6 +183,10 @@ commands! {
     /// Commits what the leader has executed.
     42 StepEffects(c: StepEffects), shard: c.routing_key(),
         stores: c.writes.iter().any(WriteValue::stores_data);
+    /// Lets a namespace keep its expired values, or ends that.
+    43 SetExpiryRule(c: SetExpiryRule);
+    /// Deletes notices of expired values that a worker has handled.
+    44 AckNotices(c: AckNotices);
     /// Tells a shard before its hand-over that the cluster places values by their hash tags.
     6 UseHashTags;
     /// Replaces what the controller has been asked to do.
@@ -216,6 +227,7 @@ impl Command {
             Self::Enqueue(message) => Some(message),
             Self::EnqueueForDevices(command) => Some(&command.enqueue),
             Self::EnqueueFromUser(command) => Some(&command.enqueue),
+            Self::EnqueueWithDeadline(command) => Some(&command.enqueue),
             _ => None,
         }
     }
@@ -251,6 +263,10 @@ impl Command {
             Self::Enqueue(message) => message,
             Self::EnqueueForDevices(command) => &mut command.enqueue,
             Self::EnqueueFromUser(command) => &mut command.enqueue,
+            Self::EnqueueWithDeadline(EnqueueWithDeadline { deadline, enqueue, .. }) => {
+                deadline.ack_within_ms = deadline.ack_within_ms.saturating_add(by_ms);
+                enqueue
+            }
             _ => return,
         };
         if message.ttl_ms > 0 {

@@ -32,6 +32,8 @@
 //! | | no limit for the number of marks; no mark for an ack of earlier seqs |
 //! | | ended tabs, `ResumeTab`, the mark of an unused primary device, the logins of primary devices |
 //! | | one record in an export for all copies of a message |
+//! | | `SetExpiryRule`, `AckNotices`; rules, notices and the times of flushes among the values |
+//! | | `EnqueueWithDeadline`; an ack deletes the deadlines of its messages |
 
 pub mod replayed;
 
@@ -54,6 +56,10 @@ pub(crate) const FORMAT_SHARED_BODIES: u32 = 11;
 /// From this format on, a user whose first device is not the primary one is marked, and the logins of
 /// primary devices are remembered.
 pub(crate) const FORMAT_UNUSED_PRIMARY: u32 = 11;
+/// The first format in which a namespace can keep its expired values.
+pub(crate) const FORMAT_KEPT_EXPIRIES: u32 = 11;
+/// The first format in which a message can have a deadline.
+pub(crate) const FORMAT_DEADLINES: u32 = 11;
 
 const _: () =
     assert!(FORMAT_OLDEST < FORMAT_OLDEST_SERVED && FORMAT_OLDEST_SERVED <= FORMAT_NEWEST);
@@ -70,6 +76,10 @@ pub enum FormatFeature {
     ResumedTabs,
     /// A user whose first device is not the primary one is marked.
     UnusedPrimary,
+    /// A namespace can keep its expired values.
+    KeptExpiries,
+    /// A message can have a deadline.
+    Deadlines,
 }
 
 impl FormatFeature {
@@ -81,6 +91,8 @@ impl FormatFeature {
             Self::UserTokens => FORMAT_USER_TOKENS,
             Self::ResumedTabs => FORMAT_RESUMED_TABS,
             Self::UnusedPrimary => FORMAT_UNUSED_PRIMARY,
+            Self::KeptExpiries => FORMAT_KEPT_EXPIRIES,
+            Self::Deadlines => FORMAT_DEADLINES,
         }
     }
 

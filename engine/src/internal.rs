@@ -2,19 +2,20 @@
 
 pub use crate::{
     command::{
-        AccessChange, AccessCommand, AccessMark, AccessPolicy, Ack, AckReply, AddApiKey, ApiKeyId,
-        BeginMoves, BudgetCharge, CancelClaim, CellCommand, CellGateways, CellId, CellInfo,
-        CellMap, CellMove, CellPhase, Claim, ClaimKey, ClaimReply, ClaimWithToken, ClaimedKey,
-        Command, DeviceEnqueueReply, EndIncarnation, EndMove, Enqueue, EnqueueForDevices,
-        EnqueueFromUser, EnqueueReply, EntryBuilder, EntryReader, Erase, FieldAction,
-        ForgetPushToken, GatewayKind, HandOverCommand, Init, InitCluster, KeyClaimReply, MarkId,
-        MarkedCommand, MoveEnd, MoveStep, NO_PUSH_TOKEN, NodeState, NoteMove, PlacementIntent,
-        PublishKeys, Purge, PurgeReply, PushError, RaiseFormat, ReadmitNode, RegisterGateway,
-        RegisterReply, Release, ReleaseReply, RemoveApiKey, ReplicaMove, Reply, RequireFormat,
-        ResumeTab, Revoke, RevokeReply, SetDeviceList, SetListedDevices, SetNode, SetNodeState,
-        SetPlacement, ShardOwner, ShardRange, SplitCommand, StepEffects, Sweep, SweepReply,
-        TabRefusal, Unregister, UnregisterReply, ValueBatch, ValueCondition, ValueOperation,
-        ValueOutcome, ValueReply, WriteValue,
+        AccessChange, AccessCommand, AccessMark, AccessPolicy, Ack, AckNotices, AckReply,
+        AddApiKey, ApiKeyId, BeginMoves, BudgetCharge, CancelClaim, CellCommand, CellGateways,
+        CellId, CellInfo, CellMap, CellMove, CellPhase, Claim, ClaimKey, ClaimReply,
+        ClaimWithToken, ClaimedKey, Command, DeviceEnqueueReply, EndIncarnation, EndMove, Enqueue,
+        EnqueueForDevices, EnqueueFromUser, EnqueueReply, EnqueueWithDeadline, EntryBuilder,
+        EntryReader, Erase, FieldAction, ForgetPushToken, GatewayKind, HandOverCommand, Init,
+        InitCluster, KeyClaimReply, MarkId, MarkedCommand, MessageDeadline, MoveEnd, MoveStep,
+        NO_PUSH_TOKEN, NodeState, NoteMove, PlacementIntent, PublishKeys, Purge, PurgeReply,
+        PushError, RaiseFormat, ReadmitNode, RegisterGateway, RegisterReply, Release, ReleaseReply,
+        RemoveApiKey, ReplicaMove, Reply, RequireFormat, ResumeTab, Revoke, RevokeReply,
+        SetDeviceList, SetExpiryRule, SetListedDevices, SetNode, SetNodeState, SetPlacement,
+        ShardOwner, ShardRange, SplitCommand, StepEffects, Sweep, SweepReply, TabRefusal,
+        Unregister, UnregisterReply, ValueBatch, ValueCondition, ValueOperation, ValueOutcome,
+        ValueReply, WriteValue,
     },
     format::{
         FORMAT_NEWEST, FORMAT_OLDEST, FORMAT_OLDEST_SERVED, FormatFeature, Formats, replayed,
@@ -23,8 +24,9 @@ pub use crate::{
     log::{EntryPayload, META_GROUP, Position, gather, group_of_shard},
     os::{MachineMemory, MemorySample},
     shard::{
-        ChangeQueue, ChangeQueueOptions, CompactionSchedule, ExportHeader, Page, PendingStateHash,
-        PublishedKeys, Restoration, Shard, ShardOptions, SharedChangeLimit, StoredMessage,
+        ChangeQueue, ChangeQueueOptions, CompactionSchedule, ExpiryRuleStatus, ExportHeader,
+        LeasedNotices, NoExpiryRule, NoticePage, Page, PendingStateHash, PublishedKeys,
+        Restoration, Shard, ShardOptions, SharedChangeLimit, StoredMessage, TakeRequest,
     },
     state::{
         AccessMarks, AccessStatus, ActiveMove, ApiKeyInfo, ClusterInfo, CompactUserPresence,
@@ -37,11 +39,15 @@ pub use crate::{
         backup, checkpoint::CheckpointMeta, hold_data_dir, owner, scrub, sections::SectionError,
     },
     store::{
-        BackendFuture, StoreCommands, UpdateTurn, UpdateTurns, ValueBackend, cluster_values,
-        list_infos, store_format, unknown_outcome, value_event, value_watch, with_stale_backend,
+        BackendFuture, StoreCommands, UpdateTurn, UpdateTurns, ValueBackend, ack_command,
+        check_expiry_rule, cluster_values, list_infos, store_format, unknown_outcome, value_event,
+        value_watch, with_stale_backend,
     },
     time::{Calendar, CorrectDate, suspended_time, timekeeper},
-    value::{KeyRouting, NamespaceStats, ValueKey, remote_value},
+    value::{
+        DeadlineData, KeyRouting, NamespaceStats, NoticeId, NoticeInfo, ValueKey, expired_value,
+        receipt_routing_hash, remote_value,
+    },
 };
 
 pub mod budget {

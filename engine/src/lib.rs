@@ -4,7 +4,8 @@
 //! |---|---|
 //! | open a store | [`Store`], [`Options`] |
 //! | read and write values | [`Values`], [`Batch`], [`Expiry`] |
-//! | do the same in an async program | [`AsyncStore`], [`AsyncValues`] |
+//! | act on each value that expires | [`Values::keep_expired`] |
+//! | use values in an async program | [`AsyncStore`], [`AsyncValues`] |
 //! | connect devices, and queue messages for them | [`Directory`], or [`directory::blocking`] without futures |
 //! | handle a failure | [`ValueError`], [`DirectoryError`], [`StoreError`], [`StoreOpenError`] |
 //! | look up another argument or result | [`types`] |
@@ -65,9 +66,9 @@ pub use self::{
     command::{DeviceId, MessageKind},
     store::{
         AsyncStore, AsyncValues, Batch, Durability, Options, Store, StoreError, StoreOpenError,
-        ValueError, Values, directory,
+        TakeOptions, ValueError, Values, directory,
     },
-    value::{Expiry, UpdateAction, UpdateExpiry, Value},
+    value::{ExpiredValue, Expiry, UpdateAction, UpdateExpiry, Value},
 };
 
 /// Further arguments, results and errors of the calls of [`Store`]. Each can also be imported from
@@ -98,7 +99,7 @@ pub mod types {
         },
         time::{Clock, ManualClock, SystemClock},
         value::{
-            Fields, SortedSet, ValueChange, ValueInfo, ValueKind, ValueLimitError, ValueStats,
+            ExpiryReceipt, Fields, SortedSet, ValueChange, ValueInfo, ValueKind, ValueLimitError, ValueStats,
         },
     };
 }

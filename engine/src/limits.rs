@@ -59,9 +59,14 @@ pub const ACK_SEQS_MAX: usize = 1_024;
 pub const RECORD_HEAD_BYTES_MAX: usize = 1 + MESSAGE_ID_BYTES + 3 + 1 + USER_BYTES_MAX;
 /// Maximum length of a message record.
 pub const RECORD_BYTES_MAX: usize = RECORD_HEAD_BYTES_MAX + BODY_BYTES_MAX;
-/// Maximum length of an encoded command other than `WriteValue`. An `EnqueueFromUser` with the largest
-/// body has this length.
-pub const COMMAND_BYTES_MAX: usize = RECORD_BYTES_MAX + 3 + 10 + 3 + 1 + USER_BYTES_MAX + 10 + 3;
+/// Maximum length of an encoded command other than `WriteValue`. An `EnqueueWithDeadline` with the
+/// largest body and note has this length.
+pub const COMMAND_BYTES_MAX: usize =
+    RECORD_BYTES_MAX + 3 + 10 + 3 + 1 + USER_BYTES_MAX + 10 + 3 + NOTE_BYTES_MAX + 10 + 2 + 10 + 1;
+/// Maximum length of the note of a message's deadline.
+pub const NOTE_BYTES_MAX: usize = 1_024;
+/// The longest time within which a sender can ask for an acknowledgement.
+pub const DEADLINE_MS_MAX: u64 = TTL_MS_MAX;
 
 /// Default limit for the number of content messages in a mailbox.
 pub const MAILBOX_MESSAGES_MAX: u32 = 10_000;
@@ -179,6 +184,16 @@ pub const SORTED_SET_OVERHEAD_BYTES: usize = 128;
 pub const BATCH_WRITES_MAX: usize = 1_024;
 /// Maximum length of the keys and values of a [`Batch`](crate::Batch) together.
 pub const BATCH_BYTES_MAX: usize = VALUE_BYTES_MAX;
+/// This many namespaces can keep their expired values.
+pub const EXPIRY_RULES_MAX: usize = 256;
+/// How long a notice of an expired value waits for its acknowledgement by default: 7 days.
+pub const NOTICE_LIFETIME_MS_DEFAULT: u64 = 7 * 24 * 60 * 60 * 1000;
+/// The longest lifetime of a notice: 365 days.
+pub const NOTICE_LIFETIME_MS_MAX: u64 = 365 * 24 * 60 * 60 * 1000;
+/// Maximum number of notices that one command deletes.
+pub const ACKED_NOTICES_MAX: usize = 1_000;
+/// A namespace refuses new values once its notices have this part of the memory limit.
+pub const NOTICE_MEMORY_DIVISOR: u64 = 4;
 /// Each entry frees this many expired values, and two more for each of its commands.
 pub(crate) const EXPIRED_VALUES_PER_ENTRY: usize = 256;
 /// A paced entry frees nothing at its start, but this many expired values before each command.
@@ -250,6 +265,28 @@ pub(crate) const WATCHER_LAG_MAX: Duration = Duration::from_secs(30);
 const _: () = assert!(100_000 * (90 + 512) <= WATCH_BYTES_MAX - WATCH_DATA_BYTES);
 /// How often a waiting watch of the embedded store looks for expired values.
 pub(crate) const WATCH_EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
+/// The shortest lifetime of notices.
+pub const NOTICE_LIFETIME_MS_MIN: u64 = 1_000;
+/// The notices that a take asks for by default.
+pub const TAKE_COUNT_DEFAULT: usize = 100;
+/// Maximum number of notices in the answer to a take.
+pub const TAKE_COUNT_MAX: usize = 1_000;
+const _: () = assert!(TAKE_COUNT_MAX <= VALUE_PAGE_MAX && TAKE_COUNT_MAX <= ACKED_NOTICES_MAX);
+/// Maximum length of the names and data in the answer to a take, unless it has only one notice.
+pub const TAKE_BYTES_MAX: usize = 1 << 20;
+/// The default lease of a taken notice.
+pub const TAKE_LEASE_DEFAULT: Duration = Duration::from_secs(30);
+/// The longest lease of a taken notice.
+pub const TAKE_LEASE_MAX: Duration = Duration::from_hours(12);
+/// How long a take waits for a notice by default.
+pub const TAKE_WAIT_DEFAULT: Duration = Duration::from_secs(20);
+/// The longest wait of a take.
+pub const TAKE_WAIT_MAX: Duration = Duration::from_secs(60);
+/// How often a waiting take looks for a notice.
+pub const TAKE_CHECK_INTERVAL: Duration = Duration::from_millis(25);
+/// With this many leases in a namespace, a shard hands out no further notice. A lease takes about 150
+/// bytes.
+pub const NOTICE_LEASES_MAX: usize = 1 << 20;
 /// Size of the log's mapped tail. A power cut never loses more than this.
 pub(crate) const MAPPED_TAIL_BYTES: usize = 2 * 1024 * 1024;
 /// If a disk has at least this much free space, that figure is cached for [`AMPLE_SPACE_INTERVAL`].

@@ -31,9 +31,12 @@ mod error;
 mod export;
 mod fetch;
 mod import;
+mod lease_table;
 mod mapped_tail;
 mod mapped_writes;
 mod messaging;
+mod notice_leases;
+mod notices;
 mod poison;
 mod snapshot_writer;
 mod values;
@@ -53,6 +56,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use self::{
     current_session_index::CurrentSessionIndex, damage::LostBodies, mapped_writes::MappedWriter,
+    notice_leases::NoticeLeases,
 };
 use crate::{
     budget::{BackgroundBudget, JobGuard, Urgency, is_job_urgent},
@@ -83,6 +87,8 @@ pub(crate) use fetch::PageBounds;
 pub use fetch::{Page, PublishedKeys, StoredMessage};
 pub use import::{ExportHeader, Restoration};
 pub(crate) use mapped_tail::MappedTail;
+pub use notice_leases::{LeasedNotices, NoExpiryRule, TakeRequest};
+pub use notices::{ExpiryRuleStatus, NoticePage};
 
 /// The users or values that one step of a trim visits at full load.
 const TRIM_PIECE_RECORDS: u16 = 256;
@@ -134,6 +140,7 @@ pub struct Shard {
     /// The bytes in body files that the newest checkpoint does not use.
     dead_body_bytes: AtomicU64,
     lost_bodies: LostBodies,
+    notice_leases: NoticeLeases,
 }
 
 impl std::fmt::Debug for Shard {
@@ -331,10 +338,13 @@ impl Shard {
         state.applied().is_some() && !state.range().covers(range)
     }
 
-    /// Whether dropping the shard would lose users, values, access lists, reports or revocations.
+    /// Whether dropping the shard would lose users, values, rules, notices, access lists, reports or
+    /// revocations.
     #[must_use]
     pub fn has_data(&self) -> bool {
-        self.stats().users + self.value_stats().values > 0 || self.state.load().has_rules_of_users()
+        self.stats().users + self.value_stats().values > 0
+            || self.has_expiry_rules()
+            || self.state.load().has_rules_of_users()
     }
 
     /// The hand-over that the shard takes part in.
@@ -430,6 +440,7 @@ impl Shard {
             checkpoint_lock: Mutex::new(()),
             exports: Mutex::default(),
             imports: 0.into(),
+            notice_leases: NoticeLeases::default(),
             lost_bodies: Default::default(),
             is_being_removed: AtomicBool::new(false),
             is_poisoned: AtomicBool::new(false),

@@ -218,10 +218,12 @@ pub(crate) struct ReplicatedState {
 impl ReplicatedState {
     /// Creates an empty state with the given header.
     pub(crate) fn new(header: GroupHeader) -> Self {
+        let values = ValueState::new(header.log_time_ms, header.calendar.offset_ms());
+        values.set_format(header.format);
         Self {
             range: header.range.0.into(),
             users: UserMap::new(&header.dedup_key),
-            values: Arc::new(ValueState::new(header.log_time_ms, header.calendar.offset_ms())),
+            values: Arc::new(values),
             dedup: Mutex::new(Dedup::default()),
             revocations: RwLock::default(),
             access: RwLock::default(),
@@ -254,6 +256,7 @@ impl ReplicatedState {
             primary_logins: &self.primary_logins,
             dedup: &self.dedup,
             access: &self.access,
+            values: &self.values,
             expired_messages: &self.expired_messages,
         }
     }
@@ -380,7 +383,7 @@ impl ReplicatedState {
     /// `None` if nothing expires.
     pub(crate) fn next_expiry_ms(&self) -> Option<u64> {
         let values = self.values.table.lock();
-        let value_ms = if values.is_flushing() { Some(0) } else { values.next_expiry_ms() };
+        let value_ms = if values.has_hidden_records() { Some(0) } else { values.next_expiry_ms() };
         drop(values);
         let revocation_ms = self.revocations.read().next_expiry_ms();
         let expiries_ms = self.users.next_expiries_ms().chain(value_ms).chain(revocation_ms);

@@ -25,7 +25,9 @@ mod committer;
 mod compaction_mark;
 pub mod directory;
 mod embedded_directory;
+mod embedded_expiries;
 mod error;
+mod expired;
 mod fences;
 mod file_watch;
 mod formats;
@@ -55,7 +57,9 @@ pub use async_values::{AsyncValues, cluster_values, with_stale_backend};
 pub use backend::{BackendFuture, ValueBackend};
 pub use batch::Batch;
 pub use commands::StoreCommands;
+pub use embedded_expiries::ack_command;
 pub use error::{StoreError, StoreOpenError, StoreRestoreError, ValueError, unknown_outcome};
+pub use expired::{TakeOptions, check_expiry_rule};
 pub use formats::store_format;
 pub use maintenance::StoreUsage;
 pub use turns::{UpdateTurn, UpdateTurns};
@@ -66,6 +70,7 @@ pub use watch::{AsyncValueWatch, ValueEvent, ValueWatch, value_event, value_watc
 use self::{
     committer::Committer,
     embedded_directory::{CallStyle, EmbeddedDirectory},
+    embedded_expiries::EmbeddedExpiries,
     scope::ValueScope,
     threads::StoreThreads,
     upkeep::StoreUpkeep,
@@ -167,6 +172,8 @@ impl std::fmt::Debug for Options {
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
+#[doc = include_str!("store/promises.md")]
+///
 /// # Threads and memory
 ///
 /// A blocking call runs on its caller's thread. A store has at most 5 permanent threads, up to 16 for
@@ -204,6 +211,7 @@ pub struct Store {
     committer: Arc<Committer>,
     for_watches: WatchedCommitter,
     directory: EmbeddedDirectory,
+    expiries: Arc<EmbeddedExpiries>,
     update_turns: UpdateTurns,
     /// Lets [`AsyncStore::close`] wait for reads on the thread pool, which go on if their futures
     /// are dropped. Each such read holds a read lock while it has a reference to the store.

@@ -2,9 +2,12 @@
 
 mod block;
 mod collection;
+mod deadline;
+mod expired;
 mod field_tree;
 mod fields;
 mod key;
+mod notice;
 pub(crate) mod parallel;
 mod record;
 mod sorted_set;
@@ -16,10 +19,14 @@ use bytes::Bytes;
 pub(crate) use block::{
     BlockCell, BlockRef, EpochGuard, NAME_BYTES_MAX, RecordBlock, SIZE_CLASSES,
 };
+pub use deadline::{DEADLINE_NAMESPACE, DeadlineData};
+pub use expired::{ExpiredValue, ExpiryReceipt, expired_value, receipt_routing_hash};
 pub(crate) use field_tree::FieldTree;
 pub use fields::Fields;
 pub use key::{KeyRouting, ValueKey, ValueLimitError};
 pub(crate) use key::{NameRange, bucket_of_name};
+pub(crate) use notice::NoticeName;
+pub use notice::{NoticeId, NoticeInfo};
 pub(crate) use record::{FileLocation, NEVER, RecordSize, ValueRecord};
 pub use sorted_set::SortedSet;
 

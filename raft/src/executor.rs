@@ -137,6 +137,8 @@ pub enum StepStop {
 #[derive(Debug)]
 pub enum StepRefusal {
     MemoryFull,
+    /// It creates a value in a namespace that has too many notices.
+    TooManyExpired,
     DiskFull,
     Unreadable(FetchError),
     /// A value is unreadable on this replica, and no other one can take over yet.

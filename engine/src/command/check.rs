@@ -57,11 +57,14 @@ impl Command {
             Self::Enqueue(c) => check_enqueue(c),
             Self::EnqueueForDevices(c) => check_enqueue(&c.enqueue),
             Self::EnqueueFromUser(c) => check_enqueue(&c.enqueue),
+            Self::EnqueueWithDeadline(c) => check_enqueue(&c.enqueue).and(c.check_deadline()),
             Self::Access(user, c) if c.is_valid() => check_user(user),
             Self::Access(..) => Err(CommandStatus::Invalid),
             Self::WriteValue(c) => c.check(),
             Self::WriteBatch(c) => c.check(),
             Self::StepEffects(c) => c.check(),
+            Self::SetExpiryRule(c) => c.check(),
+            Self::AckNotices(c) => c.check(),
             Self::Ack(c) => {
                 check_device(&c.device)?;
                 check_at_most(c.seqs.len(), ACK_SEQS_MAX)
@@ -148,6 +151,7 @@ impl Command {
             Self::EnqueueFromUser(c) => {
                 2 + c.device_list_version.map_or(0, varint_len) + enqueue_len(&c.enqueue)
             }
+            Self::EnqueueWithDeadline(c) => c.head_len() + enqueue_len(&c.enqueue),
             Self::Access(user, c) => 1 + user.len() + c.encoded_len(),
             Self::Ack(c) => {
                 let seqs = c.seqs.iter().map(|seq| varint_len(*seq)).sum::<usize>();
@@ -158,6 +162,8 @@ impl Command {
             Self::WriteValue(c) => c.encoded_len(),
             Self::WriteBatch(c) => c.encoded_len(),
             Self::StepEffects(c) => c.encoded_len(),
+            Self::SetExpiryRule(c) => c.encoded_len(),
+            Self::AckNotices(c) => c.encoded_len(),
             Self::Tick | Self::UseHashTags => 0,
             Self::CorrectDate(_) => 8,
             Self::InitCluster(_) => 16 + 4 + 1,

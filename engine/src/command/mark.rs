@@ -116,6 +116,7 @@ impl MarkedCommand {
             | Command::Access(..)
             | Command::Ack(_)
             | Command::Purge(_)
+            | Command::SetExpiryRule(_)
             | Command::RegisterGateway(_)
             | Command::AddApiKey(_) => self.command.check(),
             _ => Err(CommandStatus::Invalid),

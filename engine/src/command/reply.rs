@@ -418,4 +418,7 @@ pub enum ValueOutcome {
     WrongKind,
     /// The hash or the set would exceed [`FIELDS_BYTES_MAX`](crate::limits::FIELDS_BYTES_MAX).
     TooManyFields,
+    /// The value is new, and the notices of its namespace have reached
+    /// [their share](crate::limits::NOTICE_MEMORY_DIVISOR) of the memory.
+    TooManyExpired,
 }

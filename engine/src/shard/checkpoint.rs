@@ -104,8 +104,8 @@ impl Shard {
             relocations.apply_to(&state);
             pause_if_due();
         }
-        for moved in &written.users.moved_values {
-            state.values.table.lock().relocate(moved);
+        for (copied, location) in &written.users.moved_values {
+            state.values.table.lock().relocate(copied, *location);
             pause_if_due();
         }
         *self.checkpoint_meta.write() = Some(CheckpointMeta { at, membership });

@@ -25,7 +25,7 @@ use crate::{
         state_sections::USERS,
         value_sections::{move_value, write_values},
     },
-    value::{NEVER, ValueRecord},
+    value::{FileLocation, NEVER, ValueRecord},
 };
 
 /// Where one bucket's message bodies were copied to, ascending by seq.
@@ -62,7 +62,7 @@ pub(super) struct WrittenUsers {
     pub(super) body_file_usage: BodyFileUsage,
     pub(super) relocations: Vec<BucketRelocations>,
     /// The large values that were copied, with their new locations.
-    pub(super) moved_values: Vec<ValueRecord>,
+    pub(super) moved_values: Vec<(ValueRecord, FileLocation)>,
 }
 
 /// A message in the buffer that holds a bucket's encoded users.
@@ -130,7 +130,7 @@ impl<'a> SnapshotWriter<'a> {
                 let data = self.shard.read_large_value(record)?.unwrap_or_default();
                 let copy = self.body_writer.append(NEVER, &data, location.crc)?;
                 location = move_value(location, copy);
-                self.written.moved_values.push(record.with_location(location));
+                self.written.moved_values.push((record.clone(), location));
             }
             self.written.body_file_usage.add_value(location, record.data_len());
             record.with_location(location).encode(out);

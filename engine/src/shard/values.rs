@@ -23,8 +23,8 @@ use crate::{
     os::release_freed_memory,
     state::{DefragmentationProgress, ScanDirection, ValuePage, ValueSnapshot, ValueSubscription},
     value::{
-        FileLocation, NameRange, NamespaceStats, Value, ValueChange, ValueInfo, ValueKey,
-        ValueRecord, ValueStats,
+        DEADLINE_NAMESPACE, FileLocation, NameRange, NamespaceStats, Value, ValueChange, ValueInfo,
+        ValueKey, ValueRecord, ValueStats,
     },
 };
 
@@ -147,11 +147,12 @@ impl Shard {
         if let Some(after) = after {
             rest.start_after_prefix(after.scope());
         }
-        std::iter::from_fn(move || {
+        let namespaces = std::iter::from_fn(move || {
             let first = self.find_first_live(rest.clone(), now_ms)?;
             rest.start_after_prefix(first.0.key().scope());
             Some(first.namespace().to_vec())
-        })
+        });
+        namespaces.filter(|namespace| namespace != DEADLINE_NAMESPACE.as_bytes())
     }
 
     /// The first user after `after` who has a value at `now_ms`, by length and then by bytes. An empty
@@ -247,7 +248,7 @@ impl Shard {
             return true;
         }
         let table = state.values.table.lock();
-        table.is_flushing() || table.has_more_expired(EXPIRED_VALUES_PER_ENTRY, now_ms)
+        table.has_hidden_records() || table.has_more_expired(EXPIRED_VALUES_PER_ENTRY, now_ms)
     }
 
     /// True while values are replaced faster than a checkpoint writes them.

@@ -25,7 +25,7 @@ use crate::{
         Rules, ValueOperation,
     },
     format::{
-        FORMAT_OLDEST, FORMAT_UNUSED_PRIMARY,
+        FORMAT_DEADLINES, FORMAT_KEPT_EXPIRIES, FORMAT_OLDEST, FORMAT_UNUSED_PRIMARY,
         replayed::{FORMAT_LISTED_DEVICES, FORMAT_UNLIMITED_REVOCATIONS},
     },
     limits::{
@@ -375,13 +375,24 @@ impl ReplicatedState {
             }
             Command::EnqueueForDevices(c) => {
                 let device_list_version = Some(c.device_list_version);
-                let checks = EnqueueChecks { device_list_version, default_policy: None };
+                let checks = EnqueueChecks { device_list_version, ..EnqueueChecks::default() };
                 self.mailboxes().enqueue(context, &c.enqueue, checks, body)
             }
             Command::EnqueueFromUser(c) => {
                 let device_list_version = c.device_list_version;
                 let default_policy = Some(c.default_policy);
-                let checks = EnqueueChecks { device_list_version, default_policy };
+                let checks = EnqueueChecks { device_list_version, default_policy, deadline: None };
+                self.mailboxes().enqueue(context, &c.enqueue, checks, body)
+            }
+            Command::EnqueueWithDeadline(_) if !context.has_format(FORMAT_DEADLINES) => {
+                command.build_refusal(CommandStatus::Unavailable)
+            }
+            Command::EnqueueWithDeadline(c) => {
+                let checks = EnqueueChecks {
+                    device_list_version: c.device_list_version,
+                    default_policy: c.default_policy,
+                    deadline: Some(c),
+                };
                 self.mailboxes().enqueue(context, &c.enqueue, checks, body)
             }
             Command::PublishKeys(c) => {
@@ -399,6 +410,21 @@ impl ReplicatedState {
             }
             Command::StepEffects(c) => {
                 Reply::Value(self.values.table.lock().apply_effects(c, record, context))
+            }
+            Command::SetExpiryRule(_) | Command::AckNotices(_)
+                if !context.has_format(FORMAT_KEPT_EXPIRIES) =>
+            {
+                command.build_refusal(CommandStatus::Invalid)
+            }
+            Command::SetExpiryRule(c) if self.range().covers(c.range) => {
+                Reply::Done(self.values.table.lock().set_expiry_rule(c, context.position.get()))
+            }
+            Command::AckNotices(c) if c.ids.iter().all(|id| self.owns_notice(*id)) => {
+                self.values.table.lock().ack_notices(c);
+                Reply::Done(CommandStatus::Ok)
+            }
+            Command::SetExpiryRule(_) | Command::AckNotices(_) => {
+                command.build_refusal(CommandStatus::Unavailable)
             }
             Command::InitCluster(_)
             | Command::SetNode(_)
@@ -513,6 +539,7 @@ impl ReplicatedState {
             self.primary_logins.write().begin_incomplete(context.now_ms);
         }
         self.header.write().format = format;
+        self.values.set_format(format);
         if !context.has_format(FORMAT_LISTED_DEVICES) && to >= FORMAT_LISTED_DEVICES {
             let seq = context.position.get();
             self.dedup.lock().mark_format_change(seq, context.now_ms, &context.rules);

@@ -146,6 +146,10 @@ impl ReplicatedState {
         if !levels.is_exhausted && command.message().is_some_and(Enqueue::is_delivery_receipt) {
             return true;
         }
+        // Removing a rule frees far more than its mark takes.
+        if matches!(command.unmarked(), Command::SetExpiryRule(rule) if rule.lifetime_ms == 0) {
+            return true;
+        }
         let own_level = self.find_fullest_level(command.unmarked());
         let mark_level = match self.mark_need(command) {
             MarkNeed::None => return levels.state <= own_level,

@@ -15,7 +15,7 @@ use crate::{
     format::replayed::{FORMAT_DATES, FORMAT_SMALL_TRIMS, FORMAT_UNLIMITED_REVOCATIONS},
     limits::{SHARDS_MAX, TRIM_RECORDS_MAX, USER_BUCKETS, VALUE_BUCKETS},
     log::GroupId,
-    value::{KeyRouting, ValueKey},
+    value::{KeyRouting, NoticeId, ValueKey},
 };
 
 const _: () = assert!(USER_BUCKETS == VALUE_BUCKETS && USER_BUCKETS <= u16::MAX as usize);
@@ -29,6 +29,10 @@ impl ReplicatedState {
         let own = self.range();
         own == ShardRange::ALL
             || own.contains(KeyRouting::of_value_lazily(key, || self.key_routing()))
+    }
+
+    pub(crate) fn owns_notice(&self, id: NoticeId) -> bool {
+        self.range().contains_hash(|| id.routing_hash(self.key_routing()))
     }
 
     pub(crate) fn has_rules_of_users(&self) -> bool {

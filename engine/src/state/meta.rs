@@ -201,12 +201,15 @@ impl MetaState {
             | Command::Enqueue(_)
             | Command::EnqueueForDevices(_)
             | Command::EnqueueFromUser(_)
+            | Command::EnqueueWithDeadline(_)
             | Command::Access(..)
             | Command::Ack(_)
             | Command::Purge(_)
             | Command::UseHashTags
             | Command::RequireFormat(_)
             | Command::StepEffects(_)
+            | Command::SetExpiryRule(_)
+            | Command::AckNotices(_)
             | Command::WriteValue(_)
             | Command::WriteBatch(_) => command.build_refusal(CommandStatus::Invalid),
         }

@@ -24,14 +24,18 @@
 //! `cargo bench -p switchboard-benches --features peers --bench values` compares the first three.
 
 mod cells;
+mod deadlines;
 mod decide;
 mod draft;
+mod expiry_rules;
 mod expiry_tree;
+mod flushes;
 mod holes;
 mod index;
 mod large_scopes;
 mod name_hashes;
 mod name_order;
+mod notices;
 mod replies;
 mod snapshot;
 mod table;
@@ -50,6 +54,7 @@ use parking_lot::Mutex;
 use self::{index::ValueIndex, table::ValueTable};
 use crate::{
     budget::BackgroundBudget,
+    format::FORMAT_DEADLINES,
     limits::VALUE_PAGE_MAX,
     value::{NameRange, ValueInfo, ValueKey, ValueRecord},
 };
@@ -121,6 +126,12 @@ impl ValueState {
         self.table.lock().date_offset_ms = offset_ms;
     }
 
+    pub(super) fn set_format(&self, format: u8) {
+        if u32::from(format) >= FORMAT_DEADLINES {
+            self.index.rules.keep_deadlines();
+        }
+    }
+
     /// The record of a value that has not expired by log time.
     #[inline]
     pub(crate) fn get(&self, key: &ValueKey) -> Option<ValueInfo> {
@@ -163,11 +174,15 @@ impl ValueState {
         ValuePage { values, more }
     }
 
-    /// Frees up to `max` expired records, and twice as many flushed ones. Returns whether all are freed.
+    /// Frees up to `max` expired records, and twice as many hidden ones. Returns whether all are freed.
     pub(super) fn advance(&self, now_ms: u64, max: usize) -> bool {
         self.log_time_ms.store(now_ms, Ordering::Release);
         let mut table = self.table.lock();
+        table.now_ms = now_ms;
         table.free_flushed(2 * max);
-        table.remove_expired(now_ms, max) && !table.is_flushing()
+        table.free_hidden_notices(2 * max);
+        // Under a rule, a write adds a third record that can expire: its notice.
+        let max = if self.index.rules.has_any() { max + max / 2 } else { max };
+        table.remove_expired(now_ms, max) && !table.has_hidden_records()
     }
 }

@@ -155,13 +155,32 @@ impl PendingEffects {
 
     /// If a value expires by `time_ms`, its check also passes when the value is gone. Values that the step
     /// has changed are excluded, because an expired value must not come back.
-    pub fn allow_expiry_until(&mut self, time_ms: u64) {
+    ///
+    /// A step that changes anything gets no such allowance for a value under a rule. A worker may have
+    /// acted on the notice already.
+    pub fn allow_expiry_until(&mut self, shard: &Shard, time_ms: u64) {
+        let changes_values = self.changes_values();
         for index in 0..self.reads.len() {
             let read = &self.reads[index];
-            if read.time_ms <= time_ms && !self.leaves_new_value(&read.key) {
+            if read.time_ms > time_ms || self.leaves_new_value(&read.key) {
+                continue;
+            }
+            if !(changes_values && keeps_expired(shard, &read.key)) {
                 self.reads[index].version = 0;
             }
         }
+    }
+
+    /// True if a write creates a value in a namespace that has too many notices.
+    #[must_use]
+    pub fn adds_to_full_namespace(&self, shard: &Shard, memory_bytes_max: u64) -> bool {
+        let is_refused = |write: &WriteValue| {
+            let namespace = ValueKey::namespace_of(write.key.name());
+            write.stores_data()
+                && shard.has_too_many_notices(namespace, memory_bytes_max)
+                && shard.peek_value(&write.key).is_none()
+        };
+        self.has_writes() && shard.has_expiry_rules() && self.writes.iter().any(is_refused)
     }
 
     fn leaves_new_value(&self, key: &ValueKey) -> bool {
@@ -287,6 +306,10 @@ impl PendingEffects {
             ..Self::default()
         }
     }
+}
+
+pub(super) fn keeps_expired(shard: &Shard, key: &ValueKey) -> bool {
+    shard.has_expiry_rule(ValueKey::namespace_of(key.name()))
 }
 
 fn can_merge(earlier: &ValueOperation, later: &ValueOperation) -> bool {

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::effects::{OPEN_VERSION, PendingEffects, PendingRounds, SeenValue, WriteResult};
+use super::effects::{
+    OPEN_VERSION, PendingEffects, PendingRounds, SeenValue, WriteResult, keeps_expired,
+};
 use crate::{
     command::{
         FieldAction, RecordRef, ValueCondition, ValueOperation, ValueOutcome, ValueReply,
@@ -190,7 +192,10 @@ impl<'a> StepValues<'a> {
             && write.expiry != Expiry::Keep
             && write.if_version.is_none()
             && write.condition == ValueCondition::Always;
-        !is_plain_put || self.context.counts_memory
+        // A value of the open round may have expired. Only a look-up lets it give its notice.
+        let may_hide_expiry =
+            || keeps_expired(self.shard, &write.key) && self.rounds.has_written(&write.key);
+        !is_plain_put || self.context.counts_memory || may_hide_expiry()
     }
 
     fn look_up(&mut self, key: &ValueKey) -> Option<SeenValue> {

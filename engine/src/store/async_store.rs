@@ -2,6 +2,8 @@
 
 use std::{ops::Deref, sync::Arc, time::Duration};
 
+use bytes::Bytes;
+
 use super::{
     AsyncValueWatch, AsyncValues, BackendFuture, Store, StoreError, ValueBackend, ValueError,
     Values,
@@ -13,8 +15,9 @@ use super::{
 };
 use crate::{
     command::{Command, ValueReply},
+    shard::TakeRequest,
     storage::body_files::measure_read_buffer,
-    value::{Expiry, Value, ValueKey},
+    value::{ExpiredValue, Expiry, ExpiryReceipt, Value, ValueKey},
 };
 
 /// A [`Store`] whose calls are futures, for any async runtime. Clones share the store. It has all calls
@@ -138,10 +141,11 @@ impl AsyncStore {
     }
 
     /// See [`Store::close`]. While other clones exist, it only syncs, and the last of them closes the
-    /// store.
+    /// store. From now on, a [take](AsyncValues::take_expired) of any clone fails instead of waiting.
     pub async fn close(self) -> Result<(), StoreError> {
         let Self { store, values } = self;
         store.committer.check_usable()?;
+        store.expiries.end_waits();
         let backend = values.downgrade_backend();
         drop(values);
         store.committer.dropped_writes.wait(None).await;
@@ -259,7 +263,9 @@ impl ValueBackend for EmbeddedBackend {
     fn write(&self, command: Command) -> BackendFuture<'_, ValueReply> {
         Box::pin(async move {
             let (command, memory_bytes_max) = self.store.prepare_write(command)?;
-            check_reply(&self.store.committer.write_async(command).await?, memory_bytes_max)
+            let namespace = command.copy_value_namespace();
+            let reply = self.store.committer.write_async(command).await?;
+            check_reply(&reply, &namespace, memory_bytes_max)
         })
     }
 
@@ -290,5 +296,21 @@ impl ValueBackend for EmbeddedBackend {
             self.store.committer.dropped_writes.wait(None).await;
             Ok(AsyncValueWatch::of_store(&self.store, prefix))
         })
+    }
+
+    fn set_expiry_rule(
+        &self,
+        namespace: Bytes,
+        lifetime: Option<Duration>,
+    ) -> BackendFuture<'_, ()> {
+        Box::pin(self.store.expiries.set_rule(namespace, lifetime, CallStyle::Async))
+    }
+
+    fn take_expired(&self, request: TakeRequest) -> BackendFuture<'_, Vec<ExpiredValue>> {
+        Box::pin(self.store.expiries.take(request, CallStyle::Async))
+    }
+
+    fn ack_expired(&self, namespace: Bytes, receipts: Vec<ExpiryReceipt>) -> BackendFuture<'_, ()> {
+        Box::pin(self.store.expiries.ack(namespace, receipts, CallStyle::Async))
     }
 }

@@ -68,6 +68,10 @@ impl AsyncValues {
         Arc::downgrade(&self.backend)
     }
 
+    pub(super) fn backend(&self) -> &dyn ValueBackend {
+        &*self.backend
+    }
+
     pub(super) fn scope(&self) -> ValueScope<'_> {
         ValueScope { user: self.user.as_deref(), namespace: &self.namespace }
     }

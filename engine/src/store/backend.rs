@@ -2,10 +2,13 @@
 
 use std::{pin::Pin, time::Duration};
 
+use bytes::Bytes;
+
 use super::{AsyncValueWatch, ValueError};
 use crate::{
     command::{Command, ValueReply},
-    value::{Value, ValueKey},
+    shard::TakeRequest,
+    value::{ExpiredValue, ExpiryReceipt, Value, ValueKey},
 };
 
 /// What a call of a [`ValueBackend`] returns.
@@ -44,4 +47,14 @@ pub trait ValueBackend: Send + Sync {
     fn list_namespaces(&self, scope: ValueKey) -> BackendFuture<'_, Vec<Vec<u8>>>;
     /// Returns when the watch has started.
     fn watch(&self, prefix: ValueKey) -> BackendFuture<'_, AsyncValueWatch>;
+    /// Makes all shards keep the expired values of a namespace, or with `None` discard them.
+    fn set_expiry_rule(
+        &self,
+        namespace: Bytes,
+        lifetime: Option<Duration>,
+    ) -> BackendFuture<'_, ()>;
+    /// The result is empty only at the end of the wait.
+    fn take_expired(&self, request: TakeRequest) -> BackendFuture<'_, Vec<ExpiredValue>>;
+    /// Takes 1 to [`ACKED_NOTICES_MAX`](crate::limits::ACKED_NOTICES_MAX) receipts of any shards.
+    fn ack_expired(&self, namespace: Bytes, receipts: Vec<ExpiryReceipt>) -> BackendFuture<'_, ()>;
 }

@@ -35,8 +35,10 @@ mod fetched_pages;
 mod gateway;
 mod handed_out;
 mod mailbox_reader;
+pub(super) mod missed_deadline;
 mod presence;
 mod registered_gateway;
+mod send_options;
 mod types;
 #[allow(missing_docs, reason = "only for the crates of this workspace")]
 mod watch_index;
@@ -55,11 +57,13 @@ pub use self::{
     connection::Connection,
     error::{ConnectionEnd, DirectoryError},
     gateway::Gateway,
+    missed_deadline::MissedDeadline,
     presence::{Presence, PresenceWatch},
+    send_options::SendOptions,
     types::{DeviceSession, DeviceStatus, Devices, Message, SendOutcome, SenderRule},
 };
 #[doc(inline)]
-pub use crate::command::AccessPolicy;
+pub use crate::{command::AccessPolicy, value::DEADLINE_NAMESPACE};
 use crate::{
     command::{DeviceId, Enqueue, MessageKind},
     limits::{DIRECTORY_PAGE_BYTES, DIRECTORY_PAGE_MESSAGES},
@@ -107,7 +111,7 @@ impl Directory {
         to: impl Into<Devices>,
         body: impl AsRef<[u8]>,
     ) -> Result<SendOutcome, DirectoryError> {
-        self.send_with_ttl(from, id, to, body, Duration::MAX).await
+        self.send_with(from, id, to, body, SendOptions::new()).await
     }
 
     /// Like [`Self::send`], for a message that expires after `ttl`, and at most after 30 days.
@@ -119,8 +123,20 @@ impl Directory {
         body: impl AsRef<[u8]>,
         ttl: Duration,
     ) -> Result<SendOutcome, DirectoryError> {
+        self.send_with(from, id, to, body, SendOptions::new().ttl(ttl)).await
+    }
+
+    /// Like [`Self::send`], with a ttl or a deadline.
+    pub async fn send_with(
+        &self,
+        from: impl Into<DeviceId>,
+        id: u128,
+        to: impl Into<Devices>,
+        body: impl AsRef<[u8]>,
+        options: SendOptions,
+    ) -> Result<SendOutcome, DirectoryError> {
         let body = checks::copy_body(body.as_ref())?;
-        self.enqueue(from.into(), id, to.into(), body, ttl).await
+        self.enqueue(from.into(), id, to.into(), body, options).await
     }
 
     async fn enqueue(
@@ -129,7 +145,7 @@ impl Directory {
         id: u128,
         recipient: Devices,
         body: Bytes,
-        ttl: Duration,
+        options: SendOptions,
     ) -> Result<SendOutcome, DirectoryError> {
         checks::check_sender(&sender)?;
         checks::check_user(recipient.user())?;
@@ -139,14 +155,15 @@ impl Directory {
             to_device,
             message_id: id.to_be_bytes(),
             from: sender.clone(),
-            ttl_ms: checks::convert_ttl(ttl)?,
+            ttl_ms: options.check_ttl_ms()?,
             kind: MessageKind::Content,
             body,
         };
         let is_from_user = sender.user != SYSTEM_USER;
-        match self.backend.enqueue(message, is_from_user).await? {
-            EnqueueResult::Stored { full_mailboxes } => {
-                Ok(SendOutcome { is_repeat: false, full_mailboxes })
+        match self.backend.enqueue(message, is_from_user, options.into_deadline()?).await? {
+            EnqueueResult::Stored { full_mailboxes, expires_at_ms } => {
+                let expires_at = Some(types::to_system_time(expires_at_ms));
+                Ok(SendOutcome { is_repeat: false, full_mailboxes, expires_at })
             }
             EnqueueResult::Repeat => Ok(SendOutcome { is_repeat: true, ..SendOutcome::default() }),
             EnqueueResult::MailboxFull => Err(DirectoryError::MailboxFull { recipient }),

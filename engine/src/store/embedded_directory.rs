@@ -11,6 +11,7 @@
 
 mod ack_batch;
 mod gateway;
+mod messages;
 
 use std::{
     collections::BTreeSet,
@@ -31,12 +32,13 @@ use parking_lot::RecursiveRwLock;
 use self::{
     ack_batch::{OpenAckBatch, commit_ack},
     gateway::EmbeddedGateway,
+    messages::{ack_notices, commit_message, take_notices},
 };
 use super::{
     CommitMode, StoreError,
     committer::Committer,
     directory::{
-        DeviceSession, DeviceStatus, Directory, DirectoryError, SenderRule,
+        DeviceSession, DeviceStatus, Directory, DirectoryError, MissedDeadline, SenderRule,
         backend::{
             AckTiming, ChangedUsers, ConnectionTable, DirectoryBackend, DirectoryFuture,
             EnqueueResult, FetchedPage, FetchedPages, GatewayBackend, LocalGateways, PURGE_REASON,
@@ -44,6 +46,7 @@ use super::{
             open_directory,
         },
     },
+    embedded_expiries::EmbeddedExpiries,
     process::OwnerProcess,
     refused_error,
     session_listeners::SessionListeners,
@@ -51,12 +54,13 @@ use super::{
 use crate::{
     command::{
         AccessChange, AccessCommand, AccessMark, AccessPolicy, Ack, Command, CommandStatus,
-        DeviceId, Enqueue, EnqueueFromUser, Erase, Purge, Release, Reply, Revoke, Session, Sweep,
+        DeviceId, Enqueue, Erase, MessageDeadline, Purge, Release, Reply, Revoke, Session, Sweep,
         Unregister,
     },
     limits::{EMBEDDED_GATEWAY_ID, SENDER_RULES_MAX, SWEEP_SESSIONS_MAX},
-    shard::{PageBounds, Shard},
+    shard::{PageBounds, Shard, TakeRequest},
     time::Clock,
+    value::ExpiryReceipt,
 };
 
 const MEMORY_FULL_MESSAGE: &str = "its memory is full until data is read, deleted or has expired";
@@ -78,6 +82,7 @@ pub(super) struct EmbeddedDirectory {
     owner: OwnerProcess,
     listeners: Arc<SessionListeners>,
     clock: Arc<dyn Clock>,
+    expiries: Arc<EmbeddedExpiries>,
 }
 
 /// What the blocking and the async directories of a store share.
@@ -93,7 +98,11 @@ struct SharedDirectory {
 }
 
 impl EmbeddedDirectory {
-    pub(super) fn new(committer: Arc<Committer>, clock: Arc<dyn Clock>) -> Self {
+    pub(super) fn new(
+        committer: Arc<Committer>,
+        clock: Arc<dyn Clock>,
+        expiries: Arc<EmbeddedExpiries>,
+    ) -> Self {
         let listeners = committer.listeners.clone();
         let owner = committer.owner;
         let shared = Arc::new(SharedDirectory {
@@ -102,7 +111,7 @@ impl EmbeddedDirectory {
             is_swept: Mutex::new(false),
             ack_batch: OpenAckBatch::default(),
         });
-        Self { style: CallStyle::Blocking, shared, owner, listeners, clock }
+        Self { style: CallStyle::Blocking, shared, owner, listeners, clock, expiries }
     }
 
     pub(super) fn to_directory(&self, style: CallStyle) -> Directory {
@@ -293,28 +302,13 @@ impl DirectoryBackend for EmbeddedDirectory {
         })
     }
 
-    fn enqueue(&self, message: Enqueue, is_from_user: bool) -> DirectoryFuture<'_, EnqueueResult> {
-        let command = if is_from_user {
-            Command::EnqueueFromUser(EnqueueFromUser::new(AccessPolicy::Everybody, None, message))
-        } else {
-            Command::Enqueue(message)
-        };
-        Box::pin(async move {
-            let enqueued = match self.submit(vec![command]).await? {
-                Reply::Enqueued(enqueued) => enqueued,
-                Reply::NotAllowed => return Ok(EnqueueResult::NotAllowed),
-                reply => return Err(refused_error(&reply).into()),
-            };
-            let full = enqueued.stored.iter().filter(|it| it.status == CommandStatus::MailboxFull);
-            let full_mailboxes = full.map(|mailbox| mailbox.device).collect();
-            match enqueued.status {
-                CommandStatus::Ok => Ok(EnqueueResult::Stored { full_mailboxes }),
-                CommandStatus::Duplicate => Ok(EnqueueResult::Repeat),
-                CommandStatus::MailboxFull => Ok(EnqueueResult::MailboxFull),
-                CommandStatus::Invalid => Ok(EnqueueResult::UnknownDevice),
-                status => Err(StoreError::Refused { status }.into()),
-            }
-        })
+    fn enqueue(
+        &self,
+        message: Enqueue,
+        is_from_user: bool,
+        deadline: Option<Box<MessageDeadline>>,
+    ) -> DirectoryFuture<'_, EnqueueResult> {
+        Box::pin(commit_message(self, message, is_from_user, deadline))
     }
 
     fn fetch(
@@ -349,6 +343,14 @@ impl DirectoryBackend for EmbeddedDirectory {
                 reply => Err(refused_error(&reply).into()),
             }
         })
+    }
+
+    fn take_expired(&self, request: TakeRequest) -> DirectoryFuture<'_, Vec<MissedDeadline>> {
+        Box::pin(take_notices(self, request))
+    }
+
+    fn ack_expired(&self, receipts: Vec<ExpiryReceipt>) -> DirectoryFuture<'_, ()> {
+        Box::pin(ack_notices(self, receipts))
     }
 
     fn locate(&self, user: Bytes) -> DirectoryFuture<'_, Vec<DeviceSession>> {

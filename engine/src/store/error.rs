@@ -7,8 +7,8 @@ use thiserror::Error;
 use crate::{
     command::CommandStatus,
     limits::{
-        BATCH_WRITES_MAX, DEDUP_SLICES, DEVICES_MAX, MAILBOX_RECEIPTS_DIVISOR, TTL_MS_MAX,
-        USER_VALUES_MAX,
+        BATCH_WRITES_MAX, DEDUP_SLICES, DEVICES_MAX, EXPIRY_RULES_MAX, MAILBOX_RECEIPTS_DIVISOR,
+        TTL_MS_MAX, USER_VALUES_MAX,
     },
     log::{AppendError, LogOpenError},
     shard::{CheckpointError, FetchError, ImportError, ShardOpenError},
@@ -199,6 +199,56 @@ pub enum ValueError {
     /// The caller is a forked child of the process that has opened the store.
     #[error("the store was opened before this process was forked: open it after the fork")]
     Forked,
+    /// The namespace lacks the rule of [`Values::keep_expired`](crate::Values::keep_expired), at least in
+    /// one shard.
+    #[error(
+        "the namespace {namespace:?} does not keep its expired values: call `keep_expired` first"
+    )]
+    NotKeepingExpired {
+        /// Its name, as text.
+        namespace: String,
+    },
+    /// The namespace takes no new value for now. Try again when workers have caught up.
+    #[error(
+        "the expired values of the namespace {namespace:?} take a quarter of the memory limit: take and \
+         acknowledge them, or discard them"
+    )]
+    TooManyExpired {
+        /// Its name, as text.
+        namespace: String,
+    },
+    /// No further namespace can keep its expired values.
+    #[error(
+        "{EXPIRY_RULES_MAX} namespaces keep their expired values already: end one of these rules"
+    )]
+    TooManyRules,
+    /// A call for expired values was made on the values of one user.
+    #[error("a user is selected, but expired values are kept for all users: leave out `of_user`")]
+    UserSelected,
+    /// The namespace has the deadlines of messages.
+    #[error(
+        "the namespace is reserved for the deadlines of messages: use `Directory::take_expired`"
+    )]
+    ReservedNamespace,
+    /// An argument is too small or too large.
+    #[error("{what} is {value}: it must be {min} to {max}")]
+    #[non_exhaustive]
+    OutOfRange {
+        /// The argument and its unit.
+        what: &'static str,
+        /// What the caller has passed.
+        value: u64,
+        /// The lowest allowed value.
+        min: u64,
+        /// The highest allowed value.
+        max: u64,
+    },
+    /// The text is not that of an [`ExpiryReceipt`](crate::ExpiryReceipt).
+    #[error("invalid receipt: pass it exactly as the take has returned it")]
+    InvalidReceipt,
+    /// The store is closing, so a worker should stop.
+    #[error("the take has ended, because the store is closing")]
+    TakeEnded,
 }
 
 /// In [`ValueError::Cluster`], marks a write that the cluster may have applied.

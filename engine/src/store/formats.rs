@@ -10,8 +10,8 @@ use super::Store;
 use crate::{
     command::{ClaimWithToken, Command, DeviceId, PRIMARY_DEVICE},
     format::{
-        FORMAT_OLDEST, FORMAT_OLDEST_SERVED, FORMAT_RESUMED_TABS, FORMAT_UNUSED_PRIMARY,
-        FORMAT_USER_TOKENS,
+        FORMAT_DEADLINES, FORMAT_KEPT_EXPIRIES, FORMAT_OLDEST, FORMAT_OLDEST_SERVED,
+        FORMAT_RESUMED_TABS, FORMAT_UNUSED_PRIMARY, FORMAT_USER_TOKENS,
     },
     shard::Shard,
 };
@@ -21,6 +21,8 @@ pub(super) fn needed_format(command: &Command, shard: &Shard) -> u32 {
     match command {
         Command::Init(_) | Command::RequireFormat(_) => FORMAT_OLDEST,
         Command::ClaimWithUserToken(_) | Command::ClaimSharedWithUserToken(_) => FORMAT_USER_TOKENS,
+        Command::SetExpiryRule(_) | Command::AckNotices(_) => FORMAT_KEPT_EXPIRIES,
+        Command::EnqueueWithDeadline(_) => FORMAT_DEADLINES,
         // The end of a tab must find the format in which it can be resumed.
         Command::ClaimShared(_) | Command::ResumeTab(_) => FORMAT_RESUMED_TABS,
         Command::Claim(claim) | Command::ClaimWithToken(ClaimWithToken { claim, .. })

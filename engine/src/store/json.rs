@@ -7,7 +7,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use self::encoder::encode;
 use super::{AsyncValues, Batch, ValueError, Values};
-use crate::value::{Expiry, UpdateAction, UpdateExpiry, Value};
+use crate::value::{ExpiredValue, Expiry, UpdateAction, UpdateExpiry, Value};
 
 impl Value {
     /// Decodes the value from JSON.
@@ -21,6 +21,13 @@ impl Value {
             line: error.line(),
             column: error.column(),
         })
+    }
+}
+
+impl ExpiredValue {
+    /// See [`Value::json`].
+    pub fn json<T: DeserializeOwned>(&self) -> Result<T, ValueError> {
+        self.value().json()
     }
 }
 

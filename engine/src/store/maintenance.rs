@@ -1,6 +1,9 @@
 //! The calls that maintain an embedded store: usage, erasure, compaction and backups.
 
-use std::io::{self, Write};
+use std::{
+    io::{self, Write},
+    time::Duration,
+};
 
 use bytes::Bytes;
 
@@ -29,10 +32,15 @@ pub struct StoreUsage {
     pub memory_bytes: u64,
     /// The size of the store's files.
     pub disk_bytes: u64,
+    /// The [kept](crate::Values::keep_expired) values and missed deadlines that no worker has
+    /// acknowledged.
+    pub expired_values: u64,
+    /// How long ago the oldest of them has expired. If this grows, a worker has stopped.
+    pub oldest_expired_age: Option<Duration>,
 }
 
 impl Store {
-    /// Counts keys, users, messages, memory and disk space. It reads the sizes of the files.
+    /// Counts keys, users, messages, kept expiries, memory and disk space. It reads the sizes of the files.
     pub fn usage(&self) -> io::Result<StoreUsage> {
         self.committer.check_usable().map_err(io::Error::other)?;
         let mut disk_bytes = 0;
@@ -49,7 +57,21 @@ impl Store {
         let keys = self.value_stats().values;
         let ShardStats { users, messages, .. } = self.stats();
         let memory_bytes = self.shard.memory().total();
-        Ok(StoreUsage { keys, users, messages, memory_bytes, disk_bytes })
+        let rules = self.shard.list_expiry_rules();
+        let expired_values = rules.iter().map(|rule| rule.notices).sum();
+        let now_ms = self.committer.time.read().log_time_ms;
+        let oldest_ms = rules.iter().filter_map(|rule| rule.oldest_expired_at_ms).min();
+        let oldest_expired_age =
+            oldest_ms.map(|at_ms| Duration::from_millis(now_ms.saturating_sub(at_ms)));
+        Ok(StoreUsage {
+            keys,
+            users,
+            messages,
+            memory_bytes,
+            disk_bytes,
+            expired_values,
+            oldest_expired_age,
+        })
     }
 
     /// Removes a user's devices, sessions, messages and values. The reply has the sessions whose

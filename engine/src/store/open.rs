@@ -35,6 +35,7 @@ use super::{
     checkpointer::StoreCheckpointer,
     committer::{Committer, wake_channel},
     embedded_directory::EmbeddedDirectory,
+    embedded_expiries::EmbeddedExpiries,
     process::OwnerProcess,
     threads::StoreThreads,
     upkeep::StoreUpkeep,
@@ -137,12 +138,18 @@ impl Store {
         let committer =
             Committer::new(log, shard.clone(), mode, owner, clock, checkpointer, on_queued);
         let committer = Arc::new(committer);
+        let expiries = Arc::new(EmbeddedExpiries::new(committer.clone(), options.clock.clone()));
         let mut store = Self {
             threads: StoreThreads::default(),
             upkeep: StoreUpkeep::new(shard.clone(), committer.clone(), dir, options).into(),
             shard: shard.clone(),
             for_watches: Arc::new(Mutex::new(Some(committer.clone()))),
-            directory: EmbeddedDirectory::new(committer.clone(), options.clock.clone()),
+            directory: EmbeddedDirectory::new(
+                committer.clone(),
+                options.clock.clone(),
+                expiries.clone(),
+            ),
+            expiries,
             committer: committer.clone(),
             update_turns: Default::default(),
             pooled_reads: Arc::default(),
@@ -218,6 +225,7 @@ impl Store {
         }
         self.committer.note_memory_use();
         self.directory.close();
+        self.expiries.close();
         let repaired = self.upkeep.file_watch.repair();
         self.committer.checkpointer.cancel_unless_overdue();
         self.threads.stop();

@@ -3,11 +3,16 @@
 use std::{ops::Bound, time::Duration};
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::ValueError;
 use crate::{
-    command::{ValueCondition, ValueOperation, ValueOutcome, ValueReply, WriteValue},
-    value::{Expiry, NameRange, UpdateAction, UpdateExpiry, Value, ValueKey, ValueLimitError},
+    command::{Command, ValueCondition, ValueOperation, ValueOutcome, ValueReply, WriteValue},
+    limits::NAMESPACE_BYTES_MAX,
+    value::{
+        DEADLINE_NAMESPACE, Expiry, NameRange, UpdateAction, UpdateExpiry, Value, ValueKey,
+        ValueLimitError,
+    },
 };
 
 /// A sliding read renews at most this often while other writes keep shortening the lifetime.
@@ -25,6 +30,9 @@ impl ValueScope<'_> {
     pub(super) fn key(self, key: &[u8]) -> Result<ValueKey, ValueError> {
         if self.user.is_some_and(<[u8]>::is_empty) {
             return Err(ValueError::NoUser);
+        }
+        if self.namespace == DEADLINE_NAMESPACE.as_bytes() {
+            return Err(ValueError::ReservedNamespace);
         }
         Ok(ValueKey::new(self.user.unwrap_or_default(), self.namespace, key)?)
     }
@@ -154,9 +162,19 @@ pub(super) fn allow_conflict<T>(result: Result<T, ValueError>) -> Result<Option<
     }
 }
 
+impl Command {
+    /// The namespace of a write of values, for [`ValueReply::check_outcome`] after the commit.
+    #[must_use]
+    pub fn copy_value_namespace(&self) -> SmallVec<[u8; NAMESPACE_BYTES_MAX]> {
+        let Some(first) = self.value_writes().first() else { return SmallVec::new() };
+        let (_, namespace, _) = first.key.parts();
+        SmallVec::from_slice(namespace)
+    }
+}
+
 impl ValueReply {
-    /// Returns the error for the outcome of the write, if it is one.
-    pub fn check_outcome(self, memory_bytes_max: u64) -> Result<(), ValueError> {
+    /// Returns the error for the outcome of a write to `namespace`, if it is one.
+    pub fn check_outcome(self, namespace: &[u8], memory_bytes_max: u64) -> Result<(), ValueError> {
         Err(match self.outcome {
             ValueOutcome::Applied | ValueOutcome::NotFound => return Ok(()),
             ValueOutcome::ConditionFailed | ValueOutcome::Superseded => {
@@ -169,6 +187,9 @@ impl ValueReply {
                 ValueError::MemoryFull { bytes_max: memory_bytes_max }
             }
             ValueOutcome::UserFull => ValueError::UserFull,
+            ValueOutcome::TooManyExpired => {
+                ValueError::TooManyExpired { namespace: String::from_utf8_lossy(namespace).into() }
+            }
         })
     }
 

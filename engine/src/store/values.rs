@@ -17,9 +17,13 @@ use crate::{
 /// An iterator reads at most this many values ahead.
 const ITERATOR_PAGE_MAX: usize = 256;
 
-pub(super) fn check_reply(reply: &Reply, memory_bytes_max: u64) -> Result<ValueReply, ValueError> {
+pub(super) fn check_reply(
+    reply: &Reply,
+    namespace: &[u8],
+    memory_bytes_max: u64,
+) -> Result<ValueReply, ValueError> {
     let &Reply::Value(reply) = reply else { return Err(refused_error(reply).into()) };
-    reply.check_outcome(memory_bytes_max)?;
+    reply.check_outcome(namespace, memory_bytes_max)?;
     Ok(reply)
 }
 
@@ -365,7 +369,7 @@ impl<'a> Values<'a> {
 
     fn commit_now(self, command: Command) -> Result<ValueReply, ValueError> {
         let (command, memory_bytes_max) = self.store.prepare_write(command)?;
-        check_reply(&self.store.committer.write(command)?, memory_bytes_max)
+        check_reply(&self.store.committer.write(command)?, self.scope.namespace, memory_bytes_max)
     }
 }
 

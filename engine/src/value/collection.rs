@@ -6,7 +6,8 @@ use bytes::{Bytes, BytesMut};
 
 use super::{fields::Fields, sorted_set::SortedSet};
 
-#[derive(PartialEq, Eq)]
+/// A clone shares the bytes.
+#[derive(Clone, PartialEq, Eq)]
 pub(super) enum Collection {
     /// A hash or a set that is too long for its record.
     Fields(Fields),

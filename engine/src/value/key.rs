@@ -22,6 +22,12 @@ const REPLY_MARK: u8 = u8::MAX;
 const FLUSH_MARK: u8 = REPLY_MARK - 1;
 /// The whole name of the mark of a trim.
 const TRIM_MARK: u8 = FLUSH_MARK - 1;
+/// Begins the name of the rule by which a namespace keeps its expired values. The namespace follows.
+const EXPIRY_RULE_MARK: u8 = TRIM_MARK - 1;
+/// Begins the name of the time of a flush. Its scope and its version follow.
+const FLUSH_TIME_MARK: u8 = EXPIRY_RULE_MARK - 1;
+/// Begins the name of a notice. It is the lowest mark, so a trim reaches notices right after the values.
+pub(super) const NOTICE_MARK: u8 = FLUSH_TIME_MARK - 1;
 /// A name of up to this length needs no allocation.
 const INLINE_BYTES: usize = 40;
 
@@ -75,6 +81,10 @@ impl KeyRouting {
     #[must_use]
     pub fn of_value(self, name: &ValueKey) -> &[u8] {
         let (user, _, key) = name.parts();
+        self.of_parts(user, key)
+    }
+
+    pub(super) fn of_parts<'a>(self, user: &'a [u8], key: &'a [u8]) -> &'a [u8] {
         if user.is_empty() { self.of_key(key) } else { user }
     }
 
@@ -179,9 +189,28 @@ impl ValueKey {
         Self::join(&[&[TRIM_MARK]])
     }
 
-    /// Whether a record is a remembered reply, or the mark of a flush or a trim.
+    /// Begins the names of the times of all flushes of a scope.
+    pub(crate) fn of_flush_times(scope: &[u8]) -> Self {
+        Self::join(&[&[FLUSH_TIME_MARK], scope])
+    }
+
+    pub(crate) fn of_expiry_rule(namespace: &[u8]) -> Self {
+        Self::join(&[&[EXPIRY_RULE_MARK], namespace])
+    }
+
+    /// The inverse of [`Self::of_expiry_rule`].
+    pub(crate) fn namespace_of_expiry_rule(name: &[u8]) -> Option<&[u8]> {
+        name.strip_prefix(&[EXPIRY_RULE_MARK])
+    }
+
+    /// Whether a record is no value: a remembered reply, a mark, a rule or a notice.
     pub(crate) fn is_reserved(name: &[u8]) -> bool {
-        name.first() >= Some(&TRIM_MARK)
+        name.first() >= Some(&NOTICE_MARK)
+    }
+
+    #[inline]
+    pub(crate) fn namespace_of(name: &[u8]) -> &[u8] {
+        split(name).1
     }
 
     /// The prefix of the values that belong to no user, in all namespaces.
@@ -306,7 +335,12 @@ impl NameRange {
 
     /// All names that are not [reserved](ValueKey::is_reserved).
     pub(crate) fn of_values() -> Self {
-        Self { end: Some(ValueKey::of_trim()), ..Self::all() }
+        Self { end: Some(ValueKey::join(&[&[NOTICE_MARK]])), ..Self::all() }
+    }
+
+    /// The names of all values and all notices. Only these belong to one half of a split.
+    pub(crate) fn of_values_and_notices() -> Self {
+        Self { end: Some(ValueKey::join(&[&[NOTICE_MARK + 1]])), ..Self::all() }
     }
 
     pub(crate) fn with_prefix(prefix: &[u8]) -> Self {

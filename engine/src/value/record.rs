@@ -184,6 +184,14 @@ impl ValueRecord {
         Self { block: self.block.clone(), expires_at_ms }
     }
 
+    /// The same data and version under another name. A large value keeps its location.
+    pub(crate) fn with_name(&self, key: &ValueKey, expires_at_ms: u64) -> Self {
+        let collection = self.collection().cloned().map(Box::new);
+        let block =
+            RecordBlock::new(self.version(), self.tag(), key.name(), self.tail(), collection);
+        Self { block, expires_at_ms }
+    }
+
     pub(crate) fn with_location(&self, location: FileLocation) -> Self {
         let block = build_large(self.version(), self.data_len(), self.name(), location);
         Self { block, expires_at_ms: self.expires_at_ms }

@@ -10,6 +10,7 @@ mod crash_plan;
 mod crash_points;
 mod crash_trigger;
 mod node_under_test;
+mod notice_commands;
 #[cfg(feature = "planted-bugs")]
 mod planted_bugs;
 mod point_names;

@@ -283,7 +283,8 @@ impl ActiveRequest {
     ) -> Option<StepHalt> {
         let Rounds { leader, effects: pending, proposed, clock, .. } = &*turn.rounds;
         let effects = &mut output.effects;
-        effects.allow_expiry_until(turn.sample.now_ms.max(leader.shard.log_time_ms()));
+        effects
+            .allow_expiry_until(&leader.shard, turn.sample.now_ms.max(leader.shard.log_time_ms()));
         let is_current = effects.is_current(&leader.shard)
             && !proposed.contains_any(effects.read_keys())
             && !clock.is_outdated(output.time)
@@ -292,7 +293,8 @@ impl ActiveRequest {
         let is_accepted = is_current || was_split();
         // A read takes effect here, so a later expiry does not concern it either.
         if is_current && turn.sample.has_lease && !effects.changes_values() {
-            effects.allow_expiry_until(turn.sample.now_ms + STEP_RETRY_MAX.as_millis() as u64);
+            let last_ms = turn.sample.now_ms + STEP_RETRY_MAX.as_millis() as u64;
+            effects.allow_expiry_until(&leader.shard, last_ms);
         }
         if is_accepted {
             return None;

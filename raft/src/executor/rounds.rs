@@ -216,6 +216,8 @@ impl Rounds {
         let growth = u64::try_from(effects.memory_growth()).unwrap_or(0);
         if growth > self.count_free_memory(request, sample) {
             output.refuse(&*request.steps, &StepRefusal::MemoryFull);
+        } else if effects.adds_to_full_namespace(&self.leader.shard, request.memory_bytes_max) {
+            output.refuse(&*request.steps, &StepRefusal::TooManyExpired);
         } else if !self.leader.admission.accepts_write(|| effects.stores_data()) {
             if effects.changes_values() {
                 output.refuse(&*request.steps, &StepRefusal::DiskFull);

@@ -4,7 +4,8 @@
 //! needs only the applied state.
 //!
 //! If the step changes a value that expires meanwhile, `active_request.rs` runs the step again. An
-//! expired value must not come back.
+//! expired value must not come back. Under a rule that keeps expired values, so it does for any value
+//! that a writing step has read.
 
 use std::{
     collections::HashSet,

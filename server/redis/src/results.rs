@@ -17,6 +17,9 @@ pub(crate) type RespResult<T = RespReply> = Result<T, RespError>;
 
 pub(crate) const MEMORY_FULL: RespError =
     RespError::fixed("OOM command not allowed when used memory > 'maxmemory'.");
+pub(crate) const TOO_MANY_EXPIRED: RespError = RespError::fixed(
+    "OOM too many expired values of this database wait for a worker: take and acknowledge them",
+);
 pub(crate) const CONTENDED: RespError =
     RespError::fixed("TRYAGAIN other clients keep changing this value");
 pub(crate) const WHOLE_DATABASE: RespError = RespError::fixed(
@@ -112,6 +115,7 @@ pub(crate) fn check_write(result: ValueResult<ValueReply>) -> RespResult<ValueRe
         ValueOutcome::WrongKind => RespError::WRONG_TYPE,
         ValueOutcome::Overflow => RespError::new("ERR increment or decrement would overflow"),
         ValueOutcome::MemoryFull => MEMORY_FULL,
+        ValueOutcome::TooManyExpired => TOO_MANY_EXPIRED,
         ValueOutcome::TooManyFields => {
             RespError::new("ERR the hash or the set would be larger than 8 MiB")
         }

@@ -31,9 +31,7 @@ pub(super) fn record_ack(device: &mut DeviceWriter<'_, '_>, ack: &Ack, rules: &R
     if !has_history(device.view(), format) {
         return;
     }
-    let mailbox = device.view().mailbox();
-    let prefix = mailbox.iter().take_while(|it| it.seq() <= ack.up_to_seq);
-    let acknowledged = prefix.chain(ack.seqs.iter().filter_map(|seq| mailbox.get(*seq)));
+    let acknowledged = device.view().mailbox().select(ack);
     let seq = acknowledged.filter(|it| is_in_history(it, rules)).map(|it| it.seq()).max();
     device.change_history(|history| {
         history.acknowledged_epoch = history.acknowledged_epoch.max(ack.epoch);

@@ -32,7 +32,6 @@ use crate::{
     },
     limits::{EXPIRED_REVOCATIONS_PER_ENTRY, REVOCATIONS_MAX},
     state::{ApplyContext, GroupHeader, values::ValueState},
-    value::ValueKey,
 };
 
 /// The result of [`Shard::revoked_sessions`](crate::shard::Shard::revoked_sessions).
@@ -191,7 +190,7 @@ impl ShardLogins<'_> {
         };
         self.access.write().erase(&command.user);
         self.primary_logins.write().forget(&command.user);
-        values.table.lock().remove_all(&ValueKey::of_user(&command.user), context.now_ms);
+        values.table.lock().erase_user(&command.user, context.now_ms);
         self.users.write(&command.user, |user| {
             let mut reply = EraseReply { sessions, ..EraseReply::refused(CommandStatus::Ok) };
             user.for_each_device(|device| {

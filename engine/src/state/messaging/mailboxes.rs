@@ -2,7 +2,7 @@
 //!
 //! The queue itself is [`Mailbox`](super::users::Mailbox).
 //!
-//! `Ack` removes the messages that a device has received. `Purge` empties a mailbox.
+//! `Ack` removes the messages that a device has received, and their deadlines. `Purge` empties a mailbox.
 //!
 //! Expired messages are dropped without a timer:
 //!
@@ -29,25 +29,29 @@ use super::{
     primary_logins::PrimaryLogins,
     tabs,
     user_map::{UserMap, UserView},
+    users::QueuedMessage,
 };
 use crate::{
     command::{
-        AccessPolicy, Ack, AckReply, CommandStatus, PRIMARY_DEVICE, Purge, PurgeReply, Rules,
+        AccessPolicy, Ack, AckReply, CommandStatus, EnqueueWithDeadline, PRIMARY_DEVICE, Purge,
+        PurgeReply, Rules,
     },
     limits::{EXPIRY_SLOT_MS, USER_BUCKETS},
-    state::{ApplyContext, GroupHeader},
+    state::{ApplyContext, GroupHeader, values::ValueState},
 };
 
 pub(crate) use read::MailboxPage;
 pub use read::MailboxStat;
 
-/// The checks that differ between the three commands that store a message.
+/// The checks that differ between the commands that store a message.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::state) struct EnqueueChecks {
+pub(in crate::state) struct EnqueueChecks<'a> {
     /// Set if the message was encrypted for the devices in the user's signed list.
     pub(in crate::state) device_list_version: Option<u64>,
     /// Set if the recipient's policy and the sender's share apply.
     pub(in crate::state) default_policy: Option<AccessPolicy>,
+    /// Set if the message has a deadline, which needs room too.
+    pub(in crate::state) deadline: Option<&'a EnqueueWithDeadline>,
 }
 
 /// The part of a shard's state that mailbox commands and reads use.
@@ -57,6 +61,7 @@ pub(crate) struct ShardMailboxes<'a> {
     pub(in crate::state) primary_logins: &'a RwLock<PrimaryLogins>,
     pub(in crate::state) dedup: &'a Mutex<Dedup>,
     pub(in crate::state) access: &'a RwLock<AccessTable>,
+    pub(in crate::state) values: &'a ValueState,
     pub(in crate::state) expired_messages: &'a AtomicU64,
 }
 
@@ -78,6 +83,10 @@ impl ShardMailboxes<'_> {
             }
             context.drop_expired(&mut device);
             history::record_ack(&mut device, command, &context.rules, context.format);
+            if self.values.has_deadlines(context) {
+                let acknowledged = device.view().mailbox().select(command).map(QueuedMessage::seq);
+                self.values.delete_deadlines(&command.device.user, acknowledged, context.now_ms);
+            }
             if device.view().is_tab() {
                 tabs::ack_for_primary(user, command);
                 device = user.device_or_insert(command.device.device);

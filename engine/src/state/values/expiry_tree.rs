@@ -20,6 +20,10 @@ pub(super) struct ExpiryRank {
 impl ExpiryRank {
     pub(super) const NONE: Self = Self { at_ms: NEVER, write: 0 };
 
+    pub(super) fn version(self) -> u64 {
+        self.write >> 1
+    }
+
     pub(super) fn of(block: &RecordBlock) -> Self {
         match block.current_expiry_ms() {
             NEVER => Self::NONE,

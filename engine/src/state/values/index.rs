@@ -16,6 +16,7 @@ use smallvec::SmallVec;
 
 use super::{
     cells::{RecordCells, RecordId},
+    expiry_rules::ExpiryRules,
     name_hashes::NameHashes,
     name_order::{NameOrder, ScanDirection},
 };
@@ -31,6 +32,9 @@ pub(crate) struct ValueIndex {
     pub(super) hashes: NameHashes,
     pub(super) order: NameOrder,
     pub(super) flushes: SharedFlushMarks,
+    pub(crate) rules: ExpiryRules,
+    /// The number of records that are deadlines of messages. An ack reads it without a lock.
+    pub(super) deadlines: AtomicU64,
     /// Odd while the records of one command are replaced one after another.
     batch_version: AtomicU64,
 }

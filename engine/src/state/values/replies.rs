@@ -16,7 +16,7 @@ use crate::{
 const BLOCK_IDS: u8 = 16;
 
 /// The index of an outcome is stored.
-const STORED_OUTCOMES: [ValueOutcome; 9] = [
+const STORED_OUTCOMES: [ValueOutcome; 10] = [
     ValueOutcome::Applied,
     ValueOutcome::NotFound,
     ValueOutcome::ConditionFailed,
@@ -26,6 +26,7 @@ const STORED_OUTCOMES: [ValueOutcome; 9] = [
     ValueOutcome::UserFull,
     ValueOutcome::WrongKind,
     ValueOutcome::TooManyFields,
+    ValueOutcome::TooManyExpired,
 ];
 
 impl ValueTable {

@@ -1,16 +1,9 @@
 //! The writer of the values: keeps the indexes and the totals of a shard's records in step.
-//!
-//! A *flush* empties a namespace in one step, and frees its records over the next entries.
-//! It leaves a *mark*: a record under a reserved name, so it is in checkpoints and in both halves
-//! of a split. Each older record of the namespace is hidden. The data of the mark is the last name
-//! that was visited.
-//!
-//! A *trim* frees the values that a split has given to the other half. The shard's range hides them
-//! already.
 
 use std::{collections::BTreeMap, mem, sync::Arc};
 
 use slab::Slab;
+use smallvec::SmallVec;
 
 use super::{
     ScanDirection,
@@ -19,16 +12,16 @@ use super::{
     holes::{Defragmentation, DefragmentationProgress, MemoryHoles},
     index::{FlushMarks, ValueIndex},
     large_scopes::LargeScopes,
+    notices::NoticeIndex,
     snapshot::{SnapshotProgress, compare_names},
     watchers::{AbsenceMarks, ValueWatchers},
 };
 use crate::{
     budget::count_record,
-    command::ShardRange,
-    limits::{SMALL_VALUE_BYTES_MAX, USER_VALUES_MAX},
+    limits::USER_VALUES_MAX,
     value::{
-        EpochGuard, Fields, KeyRouting, NEVER, NameRange, NamespaceStats, RecordBlock, RecordSize,
-        ValueChange, ValueKey, ValueKind, ValueRecord, ValueStats,
+        EpochGuard, FileLocation, NEVER, NameRange, NamespaceStats, NoticeName, RecordBlock,
+        RecordSize, ValueChange, ValueKey, ValueRecord, ValueStats,
     },
 };
 
@@ -42,6 +35,9 @@ pub(crate) struct ValueTable {
     pub(super) counts: ValueCounts,
     pub(super) large_scopes: LargeScopes,
     pub(super) flushes: FlushMarks,
+    pub(super) notices: NoticeIndex,
+    /// The log time of the entry that is being applied.
+    pub(super) now_ms: u64,
     /// How many expired values this table has freed. It is no part of the replicated state.
     pub(crate) expired: u64,
     pub(crate) size: RecordSize,
@@ -72,6 +68,8 @@ impl ValueTable {
             counts: ValueCounts::default(),
             large_scopes: LargeScopes::default(),
             flushes: FlushMarks::default(),
+            notices: NoticeIndex::default(),
+            now_ms: 0,
             expired: 0,
             size: RecordSize::default(),
             holes: MemoryHoles::default(),
@@ -117,9 +115,40 @@ impl ValueTable {
         }
     }
 
+    pub(super) fn remove_without_notice(&mut self, name: &[u8], cause: ValueChange) {
+        let guard = &EpochGuard::pin();
+        if let Some((id, _)) = self.index.find(name, guard) {
+            self.take_out(id, cause, guard);
+        }
+    }
+
+    /// Under a rule, an expired value becomes a notice.
     pub(super) fn remove_id(&mut self, id: RecordId, cause: ValueChange, guard: &EpochGuard) {
-        let record = self.index.cells.load(id, guard).map(|block| ValueRecord::read(&block));
-        let Some(record) = record else { return };
+        if let Some(removed) = self.take_out(id, cause, guard)
+            && (cause == ValueChange::Expired || self.flushes.hide(&removed))
+        {
+            self.make_notice(&removed);
+        }
+    }
+
+    /// Removes the first `max` records of a range. Returns their number.
+    pub(super) fn remove_first(&mut self, range: &NameRange, max: usize) -> usize {
+        let mut ids = SmallVec::<[RecordId; 4]>::new();
+        self.index.visit(range, ScanDirection::Forward, max, |id, _| ids.push(id));
+        for id in &ids {
+            self.take_out(*id, ValueChange::Deleted, &EpochGuard::pin());
+        }
+        ids.len()
+    }
+
+    /// Removes a record and tells the watchers. It makes no notice.
+    pub(super) fn take_out(
+        &mut self,
+        id: RecordId,
+        cause: ValueChange,
+        guard: &EpochGuard,
+    ) -> Option<ValueRecord> {
+        let record = self.index.cells.load(id, guard).map(|block| ValueRecord::read(&block))?;
         self.set_cell(id, None, guard);
         let ValueIndex { cells, hashes, order, .. } = &*self.index;
         order.remove(record.name(), id, cells, guard);
@@ -130,6 +159,7 @@ impl ValueTable {
             self.expired += 1;
         }
         self.watchers.notify(cause, &record, self.date_offset_ms);
+        Some(record)
     }
 
     /// If the record has the block that is in the cell, only its expiry changes.
@@ -150,6 +180,10 @@ impl ValueTable {
             self.counts.change(block.name(), count(old, old_rank), count(new.as_ref(), new_rank));
             if old.is_some() != new.is_some() {
                 self.large_scopes.note_change(block.name(), new.is_some());
+                self.count_deadline(block.name(), new.is_some());
+            }
+            if let Some(name) = NoticeName::parse(block.name()) {
+                self.notices.note_change(id, name, old, new.as_ref(), &self.index.rules);
             }
         }
         if !old.zip(new.as_ref()).is_some_and(|(old, new)| old.is_same_allocation(new)) {
@@ -180,6 +214,16 @@ impl ValueTable {
 
     /// Removes the values under a prefix in one step. Returns how many of them had not expired.
     pub(crate) fn remove_all(&mut self, prefix: &ValueKey, now_ms: u64) -> i64 {
+        self.remove_each(prefix, now_ms, Self::remove)
+    }
+
+    /// Like [`Self::remove_all`]. `remove` removes one name.
+    pub(super) fn remove_each(
+        &mut self,
+        prefix: &ValueKey,
+        now_ms: u64,
+        remove: fn(&mut Self, &[u8], ValueChange),
+    ) -> i64 {
         let index = Arc::clone(&self.index);
         let range = NameRange::with_prefix(prefix.name());
         let records = index.list(&range, ScanDirection::Forward, usize::MAX);
@@ -188,7 +232,7 @@ impl ValueTable {
             for record in &records {
                 let cause =
                     if is_live(record) { ValueChange::Deleted } else { ValueChange::Expired };
-                self.remove(record.name(), cause);
+                remove(self, record.name(), cause);
             }
         });
         records.iter().filter(|it| is_live(it)).count() as i64
@@ -220,6 +264,11 @@ impl ValueTable {
         if earliest == ExpiryRank::NONE { None } else { Some(earliest.at_ms) }
     }
 
+    /// Of the record that the sweep frees next.
+    pub(crate) fn next_expiry_and_version(&self) -> Option<(u64, u64)> {
+        Some((self.next_expiry_ms()?, self.expiries.earliest().version()))
+    }
+
     /// Whether more than `count` records have expired by `now_ms`.
     pub(crate) fn has_more_expired(&self, count: usize, now_ms: u64) -> bool {
         self.next_expiry_ms().is_some_and(|at_ms| at_ms <= now_ms)
@@ -230,11 +279,12 @@ impl ValueTable {
             )
     }
 
-    /// Points a large value to the location of `moved`, unless it was written again meanwhile.
-    pub(crate) fn relocate(&mut self, moved: &ValueRecord) {
-        let current = self.index.get(&moved.key()).filter(|it| it.version() == moved.version());
-        if let Some(current) = current {
-            self.insert(moved.with_expiry(current.expires_at_ms()));
+    /// Points a large value of a snapshot to the copy of its bytes, unless it is gone. It may have become
+    /// a notice meanwhile.
+    pub(crate) fn relocate(&mut self, copied: &ValueRecord, to: FileLocation) {
+        let current = self.index.get(&copied.key()).filter(|it| it.version() == copied.version());
+        if let Some(current) = current.or_else(|| self.find_notice_with_body(copied)) {
+            self.insert(current.with_location(to));
         }
     }
 
@@ -272,124 +322,6 @@ impl ValueTable {
         self.index.order.fill(&Vec::from_iter(0..self.next_id), &self.index.cells);
         true
     }
-
-    /// Removes all values with the scope of `key`, which has no user.
-    pub(super) fn flush(&mut self, key: &ValueKey, version: u64) {
-        let scope = ValueKey::join(&[key.scope()]);
-        if self.counts.remove_scope(&scope) {
-            self.insert(build_mark(&ValueKey::of_flush(&scope), version, &[]));
-            self.set_mark(scope, Some(version));
-        }
-    }
-
-    /// Whether flushed records wait to be freed.
-    pub(crate) fn is_flushing(&self) -> bool {
-        !self.flushes.list().is_empty()
-    }
-
-    /// Visits the next `max` records of a flushed namespace.
-    pub(super) fn free_flushed(&mut self, max: usize) {
-        let Some((scope, version)) = self.flushes.list().first().cloned() else { return };
-        let mark = ValueKey::of_flush(&scope);
-        let mut rest = NameRange::with_prefix(scope.name());
-        rest.start_after(&self.index.get(&mark).as_ref().map(read_last_name).unwrap_or_default());
-        let records = self.index.list(&rest, ScanDirection::Forward, max);
-        for record in records.iter().filter(|record| record.version() < version) {
-            self.remove(record.name(), ValueChange::Dropped);
-        }
-        if records.len() == max
-            && let Some(last) = records.last()
-        {
-            self.insert(build_mark(&mark, version, last.name()));
-        } else {
-            self.remove(mark.name(), ValueChange::Deleted);
-            self.set_mark(scope, None);
-        }
-    }
-
-    /// Finds the marks among sorted records, before they are added.
-    fn load_marks(&mut self, records: &[ValueRecord]) {
-        let reserved = records.iter().rev().take_while(|it| ValueKey::is_reserved(it.name()));
-        for record in reserved {
-            if let Some(scope) = ValueKey::flushed_scope(record.name()) {
-                self.set_mark(scope, Some(record.version()));
-            }
-        }
-    }
-
-    fn set_mark(&mut self, scope: ValueKey, version: Option<u64>) {
-        let mut marks = self.flushes.list().to_vec();
-        marks.retain(|(marked, _)| *marked != scope);
-        if let Some(version) = version {
-            marks.push((scope, version));
-        }
-        self.flushes = FlushMarks::new(marks);
-        self.index.flushes.store(&self.flushes);
-    }
-
-    /// Visits the next `max` records in the order of their names, and returns true after the last.
-    /// As in a flush, a mark with this `version` remembers the last name.
-    pub(crate) fn trim_next(
-        &mut self,
-        max: usize,
-        own: ShardRange,
-        routing: KeyRouting,
-        version: u64,
-    ) -> bool {
-        let mark = ValueKey::of_trim();
-        let mut rest = NameRange::all();
-        if let Some(record) = self.index.get(&mark) {
-            rest.start_after(&read_last_name(&record));
-        }
-        let mut records = self.index.list(&rest, ScanDirection::Forward, max);
-        // Reserved names come last.
-        records.retain(|record| !ValueKey::is_reserved(record.name()));
-        self.remove_foreign(&records, own, routing);
-        if records.len() == max
-            && let Some(last) = records.last()
-        {
-            self.insert(build_mark(&mark, version, last.name()));
-            return false;
-        }
-        self.remove(mark.name(), ValueChange::Deleted);
-        true
-    }
-
-    /// Trims a whole bucket, as formats before 8 do. Returns how many records it had.
-    pub(crate) fn trim_bucket(
-        &mut self,
-        bucket: usize,
-        own: ShardRange,
-        routing: KeyRouting,
-    ) -> usize {
-        let records = self.index.list_bucket(bucket, &NameRange::all(), usize::MAX);
-        self.remove_foreign(&records, own, routing);
-        records.len()
-    }
-
-    fn remove_foreign(&mut self, records: &[ValueRecord], own: ShardRange, routing: KeyRouting) {
-        for record in records.iter().filter(|record| !ValueKey::is_reserved(record.name())) {
-            if !own.contains(routing.of_value(&record.key())) {
-                self.remove(record.name(), ValueChange::Deleted);
-            }
-        }
-    }
-}
-
-/// Builds the mark of a flush or a trim. A name that is too long for a string in memory is stored as
-/// the only member of a set.
-fn build_mark(mark: &ValueKey, version: u64, last_name: &[u8]) -> ValueRecord {
-    if last_name.len() <= SMALL_VALUE_BYTES_MAX {
-        return ValueRecord::new(mark, version, NEVER, last_name, None);
-    }
-    let members = Fields::from_iter([(last_name, "")]);
-    ValueRecord::with_fields(mark, version, NEVER, ValueKind::Set, members)
-}
-
-fn read_last_name(mark: &ValueRecord) -> Vec<u8> {
-    let members = mark.fields().unwrap_or_default();
-    let member = members.iter().next().map(|(name, _)| name);
-    member.or(mark.data()).unwrap_or_default().to_vec()
 }
 
 pub(super) type RequestId = [u8; 16];
@@ -450,7 +382,7 @@ impl ValueCounts {
     }
 
     /// Returns whether the scope had values.
-    fn remove_scope(&mut self, scope: &ValueKey) -> bool {
+    pub(super) fn remove_scope(&mut self, scope: &ValueKey) -> bool {
         self.scopes.remove(scope).inspect(|stats| self.values -= stats.values).is_some()
     }
 }

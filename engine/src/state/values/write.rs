@@ -95,7 +95,7 @@ impl ValueTable {
             Err(outcome) => return refuse(outcome),
         };
         let Some(new) = new else {
-            self.remove(key.name(), write.cause_of_removal());
+            self.remove_without_notice(key.name(), write.cause_of_removal());
             return ValueReply { number, ..applied };
         };
         if let Err(outcome) = self.check_room(write, old.as_ref(), &new) {
@@ -136,10 +136,17 @@ impl ValueTable {
         if !is_within_limit(write, self.size, size) {
             return Err(ValueOutcome::MemoryFull);
         }
-        if old.is_none() && !self.has_room_for_user(&write.key, 1) {
-            return Err(ValueOutcome::UserFull);
+        if old.is_some() {
+            return Ok(());
         }
-        Ok(())
+        if self.is_namespace_full(write) {
+            return Err(ValueOutcome::TooManyExpired);
+        }
+        if self.has_room_for_user(&write.key, 1) { Ok(()) } else { Err(ValueOutcome::UserFull) }
+    }
+
+    fn is_namespace_full(&self, write: &WriteValue) -> bool {
+        self.has_too_many_notices(ValueKey::namespace_of(write.key.name()), write.memory_bytes_max)
     }
 
     /// `in_entry` says where the batch is, if it has a large value.
@@ -216,6 +223,10 @@ impl ValueTable {
         if !batch.writes.iter().all(|write| is_within_limit(write, self.size, size)) {
             return Err(ValueOutcome::MemoryFull);
         }
+        let is_new = |key| staged.get(key).is_some_and(|it| it.old.is_none() && it.new.is_some());
+        if batch.writes.iter().any(|write| self.is_namespace_full(write) && is_new(&write.key)) {
+            return Err(ValueOutcome::TooManyExpired);
+        }
         for (key, added) in added_by_scope.into_values() {
             if added > 0 && !self.has_room_for_user(key, added.unsigned_abs()) {
                 return Err(ValueOutcome::UserFull);
@@ -238,6 +249,7 @@ impl ValueTable {
             return ValueReply::new(ValueOutcome::ConditionFailed, 0);
         }
         Arc::clone(&self.index).write_batch(|| {
+            self.keep_overwritten_expiries(effects, context.now_ms);
             for (write, in_entry) in locate_writes(&effects.writes, in_entry) {
                 self.apply_effect(write, in_entry, context);
             }
@@ -262,6 +274,19 @@ impl ValueTable {
             })
     }
 
+    /// A step can replace or delete a value without reading it. If that value has expired, it gives its
+    /// notice here, before the first effect. After that, only the steps say what has expired.
+    fn keep_overwritten_expiries(&mut self, effects: &StepEffects, now_ms: u64) {
+        if !self.index.rules.has_any() {
+            return;
+        }
+        for write in effects.writes.iter() {
+            if self.index.rules.get(ValueKey::namespace_of(write.key.name())).is_some() {
+                self.find_live(&write.key, now_ms);
+            }
+        }
+    }
+
     fn apply_effect(
         &mut self,
         write: &WriteValue,
@@ -271,8 +296,13 @@ impl ValueTable {
         // The steps had their own times, so nothing expires between two of their effects.
         const NO_TIME_MS: u64 = 0;
         let is_put = matches!(write.operation, ValueOperation::Put(_));
-        let now_ms = if is_put { context.now_ms } else { NO_TIME_MS };
-        let (id, old) = self.find_live(&write.key, now_ms).unzip();
+        let mut found = self.find_live(&write.key, NO_TIME_MS);
+        if let Some((id, _)) =
+            found.take_if(|(_, old)| is_put && old.expires_at_ms() <= context.now_ms)
+        {
+            self.take_out(id, ValueChange::Expired, &EpochGuard::pin());
+        }
+        let (id, old) = found.unzip();
         // Only a removal can fail, if the value has expired by itself.
         match decide(write, old.as_ref(), in_entry, context.position.get(), NO_TIME_MS) {
             Ok((Some(new), _)) => self.publish(&write.key, id.zip(old.as_ref()), Some(new)),

@@ -111,6 +111,20 @@ impl Committer {
         self.shard.next_due_ms().is_some_and(|due_ms| due_ms <= now_ms)
     }
 
+    pub(in crate::store) fn has_expired_values(&self) -> bool {
+        self.shard.has_expired_values(self.time.read().log_time_ms)
+    }
+
+    /// Makes the next notices, for a take. A shortage of space or descriptors is no error.
+    pub(in crate::store) fn free_expired_values(&self) -> Result<(), StoreError> {
+        let freed = if self.shard.may_free_backlog(self.time.read().log_time_ms) {
+            self.free_expiry_piece()
+        } else {
+            self.tick_if_room().map(drop)
+        };
+        freed.or_else(|error| if error.is_shortage() { Ok(()) } else { Err(error) })
+    }
+
     /// Frees a piece of a backlog. Under load, the piece is so small that mapped writes hardly wait.
     pub(in crate::store) fn free_expiry_piece(&self) -> Result<(), StoreError> {
         if self.log.budget().should_yield(Urgency::Normal)

@@ -10,16 +10,22 @@ use bytes::Bytes;
 use super::{
     Directory,
     error::DirectoryError,
+    missed_deadline::MissedDeadline,
     types::{DeviceSession, DeviceStatus, SenderRule},
 };
 pub use super::{
     changed_users::{ChangedUsers, UserMark},
     connection_table::{ConnectionSignal, ConnectionTable, LocalGateways, SessionChange},
     fetched_pages::{FetchedPage, FetchedPages},
+    missed_deadline::{check_take, missed_deadline},
     types::{device_session, device_status},
     watch_index::{WatchIndex, WatchedUser},
 };
-use crate::command::{AccessPolicy, Ack, DeviceId, Enqueue, Session, TabRefusal};
+use crate::{
+    command::{AccessPolicy, Ack, DeviceId, Enqueue, MessageDeadline, Session, TabRefusal},
+    shard::TakeRequest,
+    value::ExpiryReceipt,
+};
 
 /// The reason that a purge of the directory leaves in logs.
 pub const PURGE_REASON: &str = "Directory::purge";
@@ -29,7 +35,7 @@ pub type DirectoryFuture<'a, T> =
 
 #[derive(Debug)]
 pub enum EnqueueResult {
-    Stored { full_mailboxes: Vec<u16> },
+    Stored { full_mailboxes: Vec<u16>, expires_at_ms: u64 },
     Repeat,
     MailboxFull,
     NotAllowed,
@@ -100,7 +106,12 @@ pub trait DirectoryBackend: Send + Sync {
     ) -> DirectoryFuture<'static, Box<dyn GatewayBackend>>;
     /// The messages of one device to one user are stored in the order in which their futures are first
     /// polled, even if a future is dropped later.
-    fn enqueue(&self, message: Enqueue, is_from_user: bool) -> DirectoryFuture<'_, EnqueueResult>;
+    fn enqueue(
+        &self,
+        message: Enqueue,
+        is_from_user: bool,
+        deadline: Option<Box<MessageDeadline>>,
+    ) -> DirectoryFuture<'_, EnqueueResult>;
     /// Reads a page into `pages`. The future may stay unpolled for long, and must not hold up other
     /// calls meanwhile.
     fn fetch(
@@ -110,6 +121,10 @@ pub trait DirectoryBackend: Send + Sync {
     ) -> DirectoryFuture<'static, FetchedPage>;
     /// Returns false if the device has no session with the ack's epoch.
     fn ack(&self, ack: Ack, timing: AckTiming) -> DirectoryFuture<'_, bool>;
+    /// Waits as `request` says, and returns an empty list at the end of the wait.
+    fn take_expired(&self, request: TakeRequest) -> DirectoryFuture<'_, Vec<MissedDeadline>>;
+    /// Takes 1 to 1,000 receipts, of any shards.
+    fn ack_expired(&self, receipts: Vec<ExpiryReceipt>) -> DirectoryFuture<'_, ()>;
     fn locate(&self, user: Bytes) -> DirectoryFuture<'_, Vec<DeviceSession>>;
     fn presence(&self) -> &dyn PresenceBackend;
     /// Returns the Unix time of the revocation, once the revoked sessions have ended.

@@ -12,10 +12,14 @@ use std::{
 };
 
 use super::{
-    ConnectionEnd, DeviceSession, DeviceStatus, Devices, DirectoryError, Message, Presence,
-    SendOutcome, SenderRule,
+    ConnectionEnd, DeviceSession, DeviceStatus, Devices, DirectoryError, Message, MissedDeadline,
+    Presence, SendOptions, SendOutcome, SenderRule,
 };
-use crate::command::{AccessPolicy, DeviceId};
+use crate::{
+    command::{AccessPolicy, DeviceId},
+    store::expired::TakeOptions,
+    value::ExpiryReceipt,
+};
 
 /// See [`directory::Directory`](super::Directory).
 #[derive(Clone, Debug)]
@@ -48,6 +52,34 @@ impl Directory {
         ttl: Duration,
     ) -> Result<SendOutcome, DirectoryError> {
         wait(self.0.send_with_ttl(from, id, to, body, ttl))
+    }
+
+    /// See [`Directory::send_with`](super::Directory::send_with).
+    pub fn send_with(
+        &self,
+        from: impl Into<DeviceId>,
+        id: u128,
+        to: impl Into<Devices>,
+        body: impl AsRef<[u8]>,
+        options: SendOptions,
+    ) -> Result<SendOutcome, DirectoryError> {
+        wait(self.0.send_with(from, id, to, body, options))
+    }
+
+    /// See [`Directory::take_expired`](super::Directory::take_expired).
+    pub fn take_expired(
+        &self,
+        options: TakeOptions,
+    ) -> Result<Vec<MissedDeadline>, DirectoryError> {
+        wait(self.0.take_expired(options))
+    }
+
+    /// See [`Directory::ack_expired`](super::Directory::ack_expired).
+    pub fn ack_expired(
+        &self,
+        receipts: impl IntoIterator<Item: Into<ExpiryReceipt>>,
+    ) -> Result<(), DirectoryError> {
+        wait(self.0.ack_expired(receipts))
     }
 
     /// See [`Directory::locate`](super::Directory::locate).
@@ -248,6 +280,17 @@ impl Connection {
         ttl: Duration,
     ) -> Result<SendOutcome, DirectoryError> {
         wait(self.0.send_with_ttl(id, to, body, ttl))
+    }
+
+    /// See [`Connection::send_with`](super::Connection::send_with).
+    pub fn send_with(
+        &self,
+        id: u128,
+        to: impl Into<Devices>,
+        body: impl AsRef<[u8]>,
+        options: SendOptions,
+    ) -> Result<SendOutcome, DirectoryError> {
+        wait(self.0.send_with(id, to, body, options))
     }
 
     /// See [`Connection::next`](super::Connection::next).

@@ -1,15 +1,13 @@
 //! Checks the arguments of calls, so that all stores refuse the same ones with the same errors.
 
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 
 use super::{SYSTEM_USER, error::DirectoryError};
 use crate::{
     command::{ALL_DEVICES, DeviceId, is_valid_user},
-    limits::{
-        BODY_BYTES_MAX, CLOCK_SKEW_MS_MAX, PUSH_TOKEN_BYTES_MAX, TOKEN_LIFE_MAX_MS, TTL_MS_MAX,
-    },
+    limits::{BODY_BYTES_MAX, CLOCK_SKEW_MS_MAX, PUSH_TOKEN_BYTES_MAX, TOKEN_LIFE_MAX_MS},
 };
 
 /// Accepts a user who can have a mailbox.
@@ -61,15 +59,6 @@ pub(super) fn convert_push_token(token: &str) -> Result<&str, DirectoryError> {
         return Err(DirectoryError::InvalidPushToken { bytes: token.len() });
     }
     Ok(if token.is_empty() { "\0" } else { token })
-}
-
-/// Rounds up to milliseconds, because a ttl of 0 stands for the longest one in a command.
-pub(super) fn convert_ttl(ttl: Duration) -> Result<u64, DirectoryError> {
-    if ttl.is_zero() {
-        return Err(DirectoryError::ZeroTtl);
-    }
-    let ttl_ms = u64::try_from(ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
-    Ok(ttl_ms.min(TTL_MS_MAX))
 }
 
 /// The store forgets an erased user after [`TOKEN_LIFE_MAX_MS`], so an older login would work again. A

@@ -26,6 +26,7 @@ use super::{
     handed_out::HandedOutSeqs,
     mailbox_reader::{MailboxReader, MailboxSource},
     registered_gateway::RegisteredGateway,
+    send_options::SendOptions,
     types::{Devices, Message, MessageReceiver, SendOutcome},
 };
 use crate::command::{Ack, DeviceId, PRIMARY_DEVICE, Session, TabRefusal};
@@ -234,7 +235,7 @@ impl Connection {
         to: impl Into<Devices>,
         body: impl AsRef<[u8]>,
     ) -> Result<SendOutcome, DirectoryError> {
-        self.send_with_ttl(id, to, body, Duration::MAX).await
+        self.send_with(id, to, body, SendOptions::new()).await
     }
 
     /// Like [`Self::send`], for a message that expires after `ttl`.
@@ -245,13 +246,24 @@ impl Connection {
         body: impl AsRef<[u8]>,
         ttl: Duration,
     ) -> Result<SendOutcome, DirectoryError> {
+        self.send_with(id, to, body, SendOptions::new().ttl(ttl)).await
+    }
+
+    /// Like [`Self::send`], with a ttl or a deadline.
+    pub async fn send_with(
+        &self,
+        id: u128,
+        to: impl Into<Devices>,
+        body: impl AsRef<[u8]>,
+        options: SendOptions,
+    ) -> Result<SendOutcome, DirectoryError> {
         self.check_open()?;
         let mut sender = self.device().clone();
         if self.is_shared {
             // A message that is sent again after a reconnect has to count as a repeat.
             sender.device = PRIMARY_DEVICE;
         }
-        self.directory().send_with_ttl(sender, id, to, body, ttl).await
+        self.directory().send_with(sender, id, to, body, options).await
     }
 
     /// Waits for the next message, beginning with all that no earlier connection has acknowledged.

@@ -8,7 +8,8 @@ use super::{SYSTEM_USER, types::Devices};
 use crate::{
     command::DeviceId,
     limits::{
-        BODY_BYTES_MAX, NAME_BYTES_MAX, PUSH_TOKEN_BYTES_MAX, USER_BYTES_MAX, WATCHED_USERS_MAX,
+        BODY_BYTES_MAX, DEADLINE_MS_MAX, NAME_BYTES_MAX, NOTE_BYTES_MAX, PUSH_TOKEN_BYTES_MAX,
+        USER_BYTES_MAX, WATCHED_USERS_MAX,
     },
     store::error::StoreError,
 };
@@ -125,6 +126,25 @@ pub enum DirectoryError {
          of a device"
     )]
     UserHasKeys { user: Devices },
+    /// The time for an acknowledgement is 0, or above 30 days.
+    #[error("invalid deadline of {ack_within_ms} ms: must be 1 to {DEADLINE_MS_MAX} ms (30 days)")]
+    InvalidDeadline { ack_within_ms: u64 },
+    /// The note of a deadline exceeds 1 KiB.
+    #[error("the note has {bytes} bytes: the limit is {NOTE_BYTES_MAX}")]
+    NoteTooLarge { bytes: usize },
+    /// Only the notice of a deadline has a note.
+    #[error("a note needs a deadline: set one, or leave the note out")]
+    NoteWithoutDeadline,
+    /// The notices of missed deadlines take a quarter of the memory for values, or that memory is full.
+    /// The message is not stored. Messages without a deadline are not affected.
+    #[error(
+        "no memory is left for a deadline: take and acknowledge the notices of missed ones, or send \
+         without a deadline"
+    )]
+    TooManyDeadlines,
+    /// An option of a [take](super::Directory::take_expired) is too small or too large.
+    #[error("{what} is {value}: it must be {min} to {max}")]
+    InvalidTake { what: &'static str, value: u64, min: u64, max: u64 },
 }
 
 impl DirectoryError {

@@ -217,6 +217,9 @@ pub struct SendOutcome {
     /// The recipient's devices that miss the message, because their mailboxes are full. At least one
     /// other device has it. Empty for a repeat. To send it to them later, use a new id.
     pub full_mailboxes: Vec<u16>,
+    /// When the store removes the message, unless it is acknowledged before. That is sooner than the ttl
+    /// has asked for, if that exceeds the store's limit. `None` for a repeat.
+    pub expires_at: Option<SystemTime>,
 }
 
 /// How a user treats the messages of one sender.

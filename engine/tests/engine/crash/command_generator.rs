@@ -5,7 +5,8 @@ use switchboard_engine::internal::fs::sim::Random;
 use switchboard_engine::{
     DeviceId, MessageKind, Rules,
     internal::{
-        Ack, Claim, Command, Enqueue, Purge, RaiseFormat, Release, Shard, Sweep, Unregister,
+        Ack, Claim, Command, Enqueue, EnqueueWithDeadline, FormatFeature, MessageDeadline, Purge,
+        RaiseFormat, Release, Shard, Sweep, Unregister,
     },
 };
 
@@ -40,7 +41,11 @@ impl CommandGenerator {
         let one = match random.below(24) {
             0..=10 => {
                 let count = 1 + random.below(3);
-                return (0..count).map(|_| self.random_enqueue(random)).collect();
+                let mut messages = Vec::from_iter((0..count).map(|_| self.random_enqueue(random)));
+                if command_set == CommandSet::Shard && shard.supports(FormatFeature::Deadlines) {
+                    add_deadline(&mut messages[0], random);
+                }
+                return messages;
             }
             11..=15 => random_ack(shard, device, random),
             16..=18 => Command::Claim(Claim {
@@ -107,6 +112,20 @@ impl CommandGenerator {
             body: random_bytes(random, bytes_max),
         })
     }
+}
+
+fn add_deadline(command: &mut Command, random: &mut Random) {
+    let Some(message) = command.message().filter(|it| it.kind == MessageKind::Content) else {
+        return;
+    };
+    let ack_within_ms = 1 + random.below(10_000);
+    *command = Command::EnqueueWithDeadline(EnqueueWithDeadline {
+        deadline: Box::new(MessageDeadline { ack_within_ms, note: random_bytes(random, 100) }),
+        memory_bytes_max: 1 << 30,
+        default_policy: None,
+        device_list_version: None,
+        enqueue: message.clone(),
+    });
 }
 
 fn random_ack(shard: &Shard, device: DeviceId, random: &mut Random) -> Command {

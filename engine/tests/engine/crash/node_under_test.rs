@@ -25,6 +25,7 @@ use switchboard_engine::{
 
 use super::command_generator::{CommandGenerator, CommandSet, all_devices, random_pause_ms};
 use super::crash_trigger::CrashTrigger;
+use super::notice_commands::{compare_notices, generate_notice_commands};
 use super::reference_shard::{ReferenceShard, any_disk, any_log_options, encode_payload};
 use super::runner::{RunFailure, SystemUnderTest};
 use crate::log::model::{LogModel, random_records};
@@ -224,6 +225,7 @@ impl NodeUnderTest {
             let what = format!("the state of group {id} is {found:?} instead of {expected:?}");
             return Err(RunFailure::wrong_data(what));
         }
+        compare_notices(shard, &reference.shard)?;
         for device in all_devices() {
             let found = shard.fetch(&device, 0, 1_024, usize::MAX);
             let found =
@@ -277,7 +279,12 @@ impl NodeUnderTest {
             let commands =
                 if std::mem::replace(&mut self.group(id).is_initialized, true) && last + nth > 1 {
                     let shard = &self.groups[&id].reference.shard;
-                    self.commands.generate(shard, CommandSet::Shard, &mut self.random)
+                    // The other shard stays in its old format.
+                    if id == SHARDS[1] && self.random.one_in(2) {
+                        generate_notice_commands(shard, &mut self.random)
+                    } else {
+                        self.commands.generate(shard, CommandSet::Shard, &mut self.random)
+                    }
                 } else {
                     let rules = Rules::default();
                     vec![Command::Init(Init { generation: 0, dedup_key: [7; 16], rules })]

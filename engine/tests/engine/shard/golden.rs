@@ -550,3 +550,21 @@ fn an_intent_needs_its_format_and_its_bytes_are_stable() {
     assert_eq!(read_intent(&copy), intent);
     assert_eq!(copy.shard.state_hash(), meta.shard.state_hash());
 }
+
+#[test]
+fn the_bytes_of_rules_and_notices_are_stable() {
+    use super::notice_support::{CARTS, KeepingShard, ack_notices, name, put, set_rule};
+    let mut shard = KeepingShard::new();
+    shard.propose([put(name("ann", CARTS, "a"), "kept", 1), put(name("", CARTS, "{b}c"), "", 1)]);
+    shard.settle_after(1);
+    let mut entry = EntryBuilder::new(START_MS);
+    for command in [set_rule(CARTS, 1_000), ack_notices(CARTS, shard.ids())] {
+        let before = entry.bytes();
+        entry.push(&command).expect("room");
+        assert_eq!(entry.bytes() - before, command.encoded_len());
+    }
+    let mut bytes = entry.finish().to_vec();
+    shard.one.shard.export(&mut bytes).expect("export");
+    assert_golden("notices-v11.hex", &bytes, include_str!("golden/notices-v11.hex"));
+    assert_eq!(shard.reload().texts(), ["kept", ""]);
+}

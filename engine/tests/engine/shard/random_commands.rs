@@ -4,7 +4,8 @@
 use switchboard_engine::{
     Rules,
     internal::{
-        Command, Erase, FORMAT_NEWEST, Position, Purge, RaiseFormat, Revoke, ShardOptions,
+        Command, Erase, FORMAT_NEWEST, FormatFeature, Position, Purge, RaiseFormat, Revoke,
+        ShardOptions,
         fs::sim::Random,
         limits::{DAY_MS, ENDED_TAB_LIFE_MS, TTL_MS_MAX},
     },
@@ -14,7 +15,7 @@ use super::{
     shard_model::{ShardModel, check_reply, check_totals, check_users},
     support::{
         LogDriver, TestReplica, ack, claim, claim_tab, claim_with_token, device, enqueue, release,
-        resume_tab, with_user_token,
+        resume_tab, with_deadline, with_user_token,
     },
 };
 
@@ -84,7 +85,12 @@ fn random_command(random: &mut Random, model: &ShardModel, next_message: &mut u6
             *next_message = (*next_message).max(number + 1);
             let to_device = if random.one_in(2) { 0 } else { known.device };
             let body = format!("body of {number}").repeat(1 + number as usize % 5);
-            enqueue(user, to_device, number, body)
+            let message = enqueue(user, to_device, number, body);
+            if FormatFeature::Deadlines.is_in(model.format) && random.one_in(2) {
+                with_deadline(&message, 1 + random.below(4 * DAY_MS))
+            } else {
+                message
+            }
         }
         9 => {
             let device = device(user, 1 + random.below(4) as u16);

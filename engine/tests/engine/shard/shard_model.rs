@@ -1,15 +1,22 @@
 //! A model of a shard, made of ordinary maps, and checks that compare a shard with it. The fuzz
 //! targets use this file as well.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Bound,
+};
 
 use bytes::Bytes;
 use switchboard_engine::{
     ALL_DEVICES, CommandStatus, DeviceId, MessageKind, PRIMARY_DEVICE, Rules, Session,
+    directory::DEADLINE_NAMESPACE,
     internal::{
         Claim, ClaimReply, ClaimWithToken, Command, DeviceEnqueueReply, Enqueue, EnqueueReply,
-        FormatFeature, Reply, Shard, TabRefusal,
-        limits::{DAY_MS, ENDED_TAB_LIFE_MS, PRIMARY_LOGIN_LIFE_MS, REVOCATION_LIFE_MS},
+        FormatFeature, Reply, Shard, TabRefusal, ValueKey,
+        limits::{
+            DAY_MS, ENDED_TAB_LIFE_MS, NOTICE_LIFETIME_MS_DEFAULT, PRIMARY_LOGIN_LIFE_MS,
+            REVOCATION_LIFE_MS,
+        },
         replayed::{
             FORMAT_FULL_RECEIPT_LIMITS, FORMAT_LISTED_DEVICES, FORMAT_UNLIMITED_REVOCATIONS,
         },
@@ -117,6 +124,10 @@ pub(crate) struct ShardModel {
     long_revoked_epochs: BTreeSet<u64>,
     /// The tabs that the current command has ended as a side effect.
     ended_tabs: Vec<ModelSession>,
+    /// When each deadline passes, by recipient and seq.
+    deadlines: BTreeMap<(Bytes, u64), u64>,
+    /// When the notice of each missed deadline expires.
+    missed_deadlines: BTreeMap<(Bytes, u64), u64>,
 }
 
 impl ShardModel {
@@ -136,12 +147,18 @@ impl ShardModel {
             operator_revocations: BTreeMap::new(),
             long_revoked_epochs: BTreeSet::new(),
             ended_tabs: Vec::new(),
+            deadlines: BTreeMap::new(),
+            missed_deadlines: BTreeMap::new(),
         }
     }
 
     /// Sets log time, removes expired messages and tabs, and forgets old revocations.
     pub(crate) fn advance_to(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
+        self.missed_deadlines.retain(|_, expires_at_ms| *expires_at_ms > now_ms);
+        for (message, _) in self.deadlines.extract_if(.., |_, at_ms| *at_ms <= now_ms) {
+            self.missed_deadlines.insert(message, now_ms + NOTICE_LIFETIME_MS_DEFAULT);
+        }
         self.primary_logins.retain(|_, expires_at_ms| *expires_at_ms > now_ms);
         self.devices.retain(|_, device| device.tab_expiry_ms.is_none_or(|at_ms| at_ms > now_ms));
         for device in self.devices.values_mut() {
@@ -631,6 +648,8 @@ impl ShardModel {
         let mut devices = 0;
         self.revoke(&DeviceId { user: user.clone(), device: ALL_DEVICES }, position, false);
         self.primary_logins.remove(user);
+        self.deadlines.retain(|(recipient, _), _| recipient != user);
+        self.missed_deadlines.retain(|(recipient, _), _| recipient != user);
         for (id, device) in self.devices.iter_mut().filter(|(id, _)| id.user == *user) {
             messages += std::mem::take(&mut device.mailbox).len() as u64;
             device.is_erased = id.device != PRIMARY_DEVICE;
@@ -664,12 +683,18 @@ fn primary_of(id: &DeviceId) -> DeviceId {
 pub(crate) fn check_reply(model: &mut ShardModel, position: u64, command: &Command, reply: &Reply) {
     let (reply, ended_tabs) = reply.split_ended_tabs();
     match (command, reply) {
-        (Command::Enqueue(c), Reply::Enqueued(reply)) => {
+        (_, Reply::Enqueued(reply)) if let Some(c) = command.message() => {
             let (status, stored) = match model.enqueue(c, position, reply) {
                 ExpectedEnqueue::New(status, stored) => (status, stored),
                 ExpectedEnqueue::Duplicate(stored) => (CommandStatus::Duplicate, stored),
             };
             assert_eq!((reply.status, reply.stored.to_vec()), (status, stored), "{c:?}");
+            if let Command::EnqueueWithDeadline(with) = command
+                && status == CommandStatus::Ok
+            {
+                let at_ms = model.now_ms + with.deadline.ack_within_ms;
+                model.deadlines.insert((c.to_user.clone(), position), at_ms);
+            }
         }
         (Command::Claim(c), Reply::Claimed(reply)) => check_claim(model, position, c, reply),
         (Command::ClaimWithUserToken(c) | Command::ClaimSharedWithUserToken(c), _)
@@ -716,7 +741,12 @@ pub(crate) fn check_reply(model: &mut ShardModel, position: u64, command: &Comma
             assert!(reply.messages >= messages as u64);
         }
         (Command::Ack(c), Reply::Acked(reply)) => {
+            let before = model.device(&c.device).mailbox;
             let expected = model.ack(&c.device, c.epoch, c.up_to_seq, &c.seqs);
+            let after = model.device(&c.device).mailbox;
+            for removed in before.iter().filter(|message| !after.contains(message)) {
+                model.deadlines.remove(&(c.device.user.clone(), removed.seq));
+            }
             let acked = (reply.status != CommandStatus::Fenced)
                 .then_some((reply.removed as usize, reply.ack_floor));
             assert_eq!(acked, expected, "{c:?}");
@@ -812,6 +842,9 @@ pub(crate) fn check_users(shard: &Shard, model: &ShardModel, users: &[&'static s
         let located = shard.locate(user.as_bytes());
         let name = Bytes::from_static(user.as_bytes());
         assert_eq!(located.devices.to_vec(), model.device_numbers(&name));
+        let deadlines = model.deadlines.iter().filter(|((recipient, _), _)| *recipient == name);
+        let deadlines = Vec::from_iter(deadlines.map(|((_, seq), at_ms)| (*seq, *at_ms)));
+        assert_eq!(list_deadlines(shard, &name), deadlines);
         for number in model.stored_numbers(&name) {
             let id = DeviceId::new(*user, number);
             let expected = model.device(&id);
@@ -838,6 +871,29 @@ pub(crate) fn check_users(shard: &Shard, model: &ShardModel, users: &[&'static s
     }
 }
 
+/// The seqs and the times of a user's deadlines, ascending.
+pub(crate) fn list_deadlines(shard: &Shard, user: &[u8]) -> Vec<(u64, u64)> {
+    let prefix = ValueKey::new(user, DEADLINE_NAMESPACE.as_bytes(), b"").expect("a valid user");
+    let values = shard.scan_values(&prefix, None, 1_024).values;
+    let at_ms = |info: &switchboard_engine::ValueInfo| info.expires_at_log_time_ms().unwrap();
+    let mut deadlines = Vec::from_iter(values.iter().map(|info| (info.version(), at_ms(info))));
+    deadlines.sort_unstable();
+    deadlines
+}
+
+/// The recipient and the seq of each notice of a deadline.
+pub(crate) fn list_missed_deadlines(shard: &Shard) -> BTreeSet<(Bytes, u64)> {
+    let page = shard.list_notices(DEADLINE_NAMESPACE.as_bytes(), Bound::Unbounded, 1_024);
+    let mut missed = BTreeSet::new();
+    for notice in page.into_iter().flat_map(|page| page.notices) {
+        let name = notice.key();
+        let (user, _, key) = name.parts();
+        let seq = String::from_utf8_lossy(key).parse().expect("the key is a seq");
+        assert!(missed.insert((Bytes::copy_from_slice(user), seq)));
+    }
+    missed
+}
+
 /// Compares the totals. This is a separate check, because it visits every bucket.
 pub(crate) fn check_totals(shard: &Shard, model: &ShardModel) {
     let stats = shard.stats();
@@ -849,4 +905,5 @@ pub(crate) fn check_totals(shard: &Shard, model: &ShardModel) {
     assert_eq!(epochs, model.revoked_epochs());
     assert_eq!(shard.revoked_sessions(revoked.settled).sessions, revoked.sessions);
     assert_eq!(shard.revocation_count(), model.revocation_count());
+    assert_eq!(list_missed_deadlines(shard), model.missed_deadlines.keys().cloned().collect());
 }

@@ -6,8 +6,9 @@ use bytes::Bytes;
 use switchboard_engine::{
     CommandStatus, DeviceId, GroupId, LogId, LogOptions, MessageKind, Rules, ShardOpenError,
     internal::{
-        Ack, Claim, ClaimReply, ClaimWithToken, Command, Enqueue, EnqueueReply, EntryBuilder,
-        EntryPayload, Init, Page, Release, Reply, ResumeTab, Shard, ShardOptions,
+        Ack, Claim, ClaimReply, ClaimWithToken, Command, Enqueue, EnqueueReply,
+        EnqueueWithDeadline, EntryBuilder, EntryPayload, Init, MessageDeadline, Page, Release,
+        Reply, ResumeTab, Shard, ShardOptions,
         fs::{Files, sim::SimFiles},
         log::{Log, Record, WriterMode},
     },
@@ -157,6 +158,17 @@ pub(crate) fn enqueue(to: &str, to_device: u16, number: u64, body: impl Into<Byt
         ttl_ms: 0,
         kind: MessageKind::Content,
         body: body.into(),
+    })
+}
+
+/// Gives the message of a command a deadline, with the note "note".
+pub(crate) fn with_deadline(command: &Command, ack_within_ms: u64) -> Command {
+    Command::EnqueueWithDeadline(EnqueueWithDeadline {
+        deadline: Box::new(MessageDeadline { ack_within_ms, note: "note".into() }),
+        memory_bytes_max: 1 << 30,
+        default_policy: None,
+        device_list_version: None,
+        enqueue: command.message().expect("a message").clone(),
     })
 }
 

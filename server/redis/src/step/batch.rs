@@ -34,7 +34,7 @@ use crate::{
     lua::cores::note_read_bytes,
     notices::Notice,
     replies::ReplyWriter,
-    results::{CONTENDED, MEMORY_FULL, RespResult, expect_sorted_set},
+    results::{CONTENDED, MEMORY_FULL, RespResult, TOO_MANY_EXPIRED, expect_sorted_set},
 };
 
 /// A step that reads more runs on a thread of its own.
@@ -183,6 +183,7 @@ impl StepBatch for RespBatch {
                 self.results.lock().counts.memory_refusals += 1;
                 MEMORY_FULL
             }
+            StepRefusal::TooManyExpired => TOO_MANY_EXPIRED,
             StepRefusal::DiskFull => ValueCallError::Overloaded.into(),
             StepRefusal::Unreadable(error) => {
                 RespError::new(format!("ERR cannot read a value: {error}"))

@@ -12,7 +12,7 @@ use super::{EnqueueChecks, ShardMailboxes};
 use crate::{
     command::{
         ALL_DEVICES, CommandStatus, DeviceEnqueueReply, Enqueue, EnqueueReply, MessageKind,
-        PRIMARY_DEVICE, RecordRef, Reply,
+        PRIMARY_DEVICE, RecordRef, Reply, ValueReply,
     },
     format::{FORMAT_UNUSED_PRIMARY, replayed::FORMAT_MESSAGES_FOR_ONE_DEVICE},
     limits::EXPIRY_MS_MAX,
@@ -35,7 +35,7 @@ impl ShardMailboxes<'_> {
         &self,
         context: &ApplyContext,
         command: &Enqueue,
-        checks: EnqueueChecks,
+        checks: EnqueueChecks<'_>,
         record: RecordRef,
     ) -> Reply {
         // No policy applies to receipts, because a user may write to a user who may not answer.
@@ -65,6 +65,11 @@ impl ShardMailboxes<'_> {
         if access == SenderAccess::NotAllowed {
             return Reply::NotAllowed;
         }
+        let deadline = checks.deadline.map(|it| self.values.admit_deadline(it, context));
+        let deadline = match deadline.transpose() {
+            Ok(deadline) => deadline,
+            Err(outcome) => return Reply::Value(ValueReply::new(outcome, 0)),
+        };
         let reply = self.users.write_hashed(&command.to_user, context.hashes.user, |user| {
             if checks.device_list_version.is_some_and(|it| it != user.view().device_list_version())
             {
@@ -77,6 +82,11 @@ impl ShardMailboxes<'_> {
         if reply.status == CommandStatus::Ok {
             let seq = context.position.get();
             self.dedup.lock().insert(id, seq, context.now_ms, &context.rules);
+            if let Some(deadline) = deadline
+                && access != SenderAccess::Blocked
+            {
+                self.values.set_deadline(deadline);
+            }
         }
         Reply::Enqueued(reply)
     }
@@ -123,7 +133,7 @@ impl ShardMailboxes<'_> {
         user: &mut UserWriter<'_>,
         context: &ApplyContext,
         command: &Enqueue,
-        checks: EnqueueChecks,
+        checks: EnqueueChecks<'_>,
         access: SenderAccess,
         record: RecordRef,
     ) -> EnqueueReply {

@@ -22,7 +22,7 @@ use run_tree::{RunChanges, RunTree};
 
 use super::QueuedMessage;
 use crate::{
-    command::{MessageKind, Rules},
+    command::{Ack, MessageKind, Rules},
     format::replayed::FORMAT_FULL_RECEIPT_LIMITS,
     limits::MAILBOX_RECEIPTS_DIVISOR,
     os::prefetch::{prefetch, prefetch_bytes},
@@ -189,6 +189,12 @@ impl Mailbox {
     pub(crate) fn run_from(&self, seq: u64) -> Option<&[QueuedMessage]> {
         let run = self.run_at(seq);
         run.get(run.binary_search_by_key(&seq, QueuedMessage::seq).ok()?..)
+    }
+
+    /// The messages that `ack` would remove. One that it names twice comes twice.
+    pub(crate) fn select(&self, ack: &Ack) -> impl Iterator<Item = &QueuedMessage> {
+        let prefix = self.iter().take_while(|message| message.seq() <= ack.up_to_seq);
+        prefix.chain(ack.seqs.iter().filter_map(|seq| self.get(*seq)))
     }
 
     /// The seq of the first message, minus 1; 0 if the mailbox is empty.
