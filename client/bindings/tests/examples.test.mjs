@@ -8,13 +8,11 @@ import { newDirectory, run, Server, TIMEOUT_MS } from "./server.mjs";
 
 const { CHECKOUT, EXAMPLES, PYTHON } = process.env;
 
-test("the documentation shows one example unchanged and links five, each of at most 30 lines", async () => {
+test("the documentation links six examples, each of at most 30 lines", async () => {
   const page = await readFile(`${CHECKOUT}/docs/clients.md`, "utf8");
-  const [, shownFile, shown] = page.match(/<!-- (\S+) -->\n```\w+\n(.*?)```/s);
-  assert.equal(shown, await readFile(`${CHECKOUT}/${shownFile}`, "utf8"));
   const linked = [...page.matchAll(/\]\(\.\.\/(\S+\/examples\/\S+?)\)/g)].map((link) => link[1]);
-  assert.equal(linked.length, 5);
-  for (const file of [shownFile, ...linked]) {
+  assert.equal(linked.length, 6);
+  for (const file of linked) {
     const example = await readFile(`${CHECKOUT}/${file}`, "utf8");
     assert.ok(example.trimEnd().split("\n").length <= 30, `${file} has more than 30 lines`);
   }
