@@ -13,6 +13,7 @@
 mod access;
 mod body;
 mod caller;
+mod expired;
 pub mod limits;
 mod load;
 mod messages;
@@ -23,12 +24,15 @@ mod routes;
 mod users;
 mod values;
 
-use std::{sync::Arc, time::Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use axum::{
     Router,
     extract::Request,
-    http::{HeaderValue, Method, header, request::Parts},
+    http::{HeaderValue, Method, Version, header, request::Parts},
     response::{IntoResponse as _, Response},
     routing::{MethodFilter, on},
 };
@@ -36,17 +40,17 @@ use bytes::Bytes;
 use serde_json::Value;
 use switchboard_messaging::Messaging;
 use switchboard_node::{
-    LoadMonitor, NodeHealth, NodeValues, Replicas, Scope, check_api_key, limits::RETRY_AFTER,
-    may_lack_api_key, note_refused_api_key,
+    LoadMonitor, NodeExpiries, NodeHealth, NodeValues, Replicas, Scope, check_api_key,
+    limits::RETRY_AFTER, may_lack_api_key, note_refused_api_key,
 };
 use switchboard_process::{
     Shutdown,
-    budget::{BudgetShare, ClientAccount, ClientBudget, build_reply},
+    budget::{BudgetShare, Charge, ClientAccount, ClientBudget, build_reply},
     grpc::out_of_service,
     http::HttpConnection,
     tls::CertificateRole,
 };
-use tokio::time::timeout;
+use tokio::{sync::Semaphore, time::timeout};
 
 use self::{
     body::{RequestBody, read_body},
@@ -61,7 +65,7 @@ pub use self::{
         ApiRequest, decode_hex, insert_bytes, insert_user, required_bytes, text_or_base64,
         with_whole_numbers,
     },
-    routes::{BACK_END_ROUTES, BoundRoute, Route},
+    routes::{BACK_END_ROUTES, BoundRoute, Route, TAKE_ROUTE},
 };
 
 /// The OpenAPI document that describes all routes.
@@ -73,7 +77,27 @@ pub type ApiResult = Result<Value, ProblemDetails>;
 /// The state from which the routes for back ends answer.
 pub struct HttpApi {
     values: Arc<NodeValues>,
+    expiries: Arc<NodeExpiries>,
     store: Arc<Messaging>,
+    /// A permit for each take that may wait.
+    waiting_takes: Semaphore,
+}
+
+impl HttpApi {
+    /// `connections_max` is the limit of the port.
+    pub fn new(
+        values: &Arc<NodeValues>,
+        expiries: &Arc<NodeExpiries>,
+        store: &Arc<Messaging>,
+        connections_max: usize,
+    ) -> Self {
+        Self {
+            values: values.clone(),
+            expiries: expiries.clone(),
+            store: store.clone(),
+            waiting_takes: Semaphore::new(connections_max / limits::WAITING_TAKES_DIVISOR),
+        }
+    }
 }
 
 /// Checks the caller and the size of every request, and bounds its memory and time.
@@ -90,13 +114,13 @@ struct RequestGuard {
 /// Builds the router for the paths under `/v1`, and for the console's calls without a key under
 /// `/local`. It serves the routes for back ends and `further_routes`.
 pub fn http_router(
-    values: &Arc<NodeValues>,
-    store: &Arc<Messaging>,
+    api: HttpApi,
     budget: &Arc<ClientBudget>,
     local_access: LocalAccess,
     further_routes: Vec<BoundRoute>,
 ) -> Router {
-    let api = Arc::new(HttpApi { values: values.clone(), store: store.clone() });
+    let api = Arc::new(api);
+    let store = &api.store;
     let guard = Arc::new(RequestGuard {
         replicas: store.replicas.clone(),
         health: store.health.clone(),
@@ -113,7 +137,9 @@ pub fn http_router(
         .route("/v1/{*path}", axum::routing::any(unknown_route));
     let for_clients =
         |route: &Route<HttpApi>| BoundRoute { needs_service: true, ..route.bind(&api) };
-    for route in BACK_END_ROUTES.iter().map(for_clients).chain(further_routes).map(Arc::new) {
+    let take = BoundRoute { needs_service: true, is_long_poll: true, ..TAKE_ROUTE.bind(&api) };
+    let routes = BACK_END_ROUTES.iter().map(for_clients).chain([take]).chain(further_routes);
+    for route in routes.map(Arc::new) {
         let guard = guard.clone();
         let served = route.clone();
         let serve = move |request| guard.clone().serve(served.clone(), request);
@@ -159,7 +185,7 @@ impl RequestGuard {
         let (head, body) = request.into_parts();
         let (path, caller) = match head.uri.path().strip_prefix(LOCAL_PREFIX) {
             Some(path) => (path, self.local_access.admit(&head.headers, route.path, route.scope)),
-            None => (head.uri.path(), self.authenticate(&head.headers, route.scope)),
+            None => (head.uri.path(), self.authenticate(&head.headers, route)),
         };
         let caller = caller.and_then(|caller| admit_connection(&head, route).map(|()| caller));
         let bytes_max = match (&caller, route.scope) {
@@ -173,7 +199,11 @@ impl RequestGuard {
         let caller = caller?;
         let RequestBody { bytes: body, room: _room } = body?;
         tracing::debug!(route = route.path, key = caller.key_id(), "request of a back end");
-        let request = ApiRequest::new(caller, path, head.uri.query(), body);
+        let mut request = ApiRequest::new(caller, path, head.uri.query(), body);
+        // In HTTP/2, the server drops the request of a client that has gone.
+        if route.is_long_poll && head.version < Version::HTTP_2 {
+            request.connection = HttpConnection::of_request(&head).cloned();
+        }
         // A `GET` may have a query that defeats caches. The routes for values check their own.
         if route.method != Method::GET && !route.path.starts_with("/v1/values") {
             request.parameters([])?;
@@ -190,9 +220,10 @@ impl RequestGuard {
             self.replicas.check_serving()?;
         }
         let answer = answer_within_budget(route, request, account);
+        let wait_max = if route.is_long_poll { limits::API_WAIT_MAX } else { Duration::ZERO };
         let answer = tokio::select! {
             biased;
-            answer = timeout(limits::API_ANSWER_TIMEOUT, answer) => {
+            answer = timeout(limits::API_ANSWER_TIMEOUT + wait_max, answer) => {
                 answer.unwrap_or_else(|_| Err(ProblemDetails::timeout()))
             }
             reason = self.health.wait_for_outage(), if route.needs_service => {
@@ -200,8 +231,14 @@ impl RequestGuard {
             }
         };
         if route.needs_service {
+            // The waits of workers would push the real slow calls out of their list.
+            let duration = if route.is_long_poll { Duration::ZERO } else { began_at.elapsed() };
             let request = AnsweredRequest { route, head: &head, path, caller };
-            request.record(&self.load, &self.replicas, began_at.elapsed());
+            request.record(&self.load, &self.replicas, duration);
+        }
+        // The key may have been revoked during the wait. The notices come again after their lease.
+        if route.is_long_poll && answer.is_ok() {
+            self.authenticate(&head.headers, route)?;
         }
         answer
     }
@@ -217,15 +254,15 @@ impl RequestGuard {
     fn authenticate(
         &self,
         headers: &axum::http::HeaderMap,
-        scope: Scope,
+        route: &BoundRoute,
     ) -> Result<ApiCaller, ProblemDetails> {
         let value = headers.get(header::AUTHORIZATION).ok_or_else(ProblemDetails::missing_key)?;
         let credentials = value.to_str().ok().and_then(|value| value.split_once(' '));
         let key = credentials.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
         let key = key.map_or("", |(_, key)| key.trim());
         match check_api_key(&self.replicas, key) {
-            Some(key) if key.allows(scope) => Ok(ApiCaller::Key(key)),
-            Some(_) => Err(ProblemDetails::missing_scope(scope.name())),
+            Some(key) if route.admits(&key) => Ok(ApiCaller::Key(key)),
+            Some(_) => Err(ProblemDetails::missing_scope(route.scope.name())),
             None if may_lack_api_key(&self.replicas, key) => Err(ProblemDetails::unchecked_key()),
             None => {
                 note_refused_api_key(&self.replicas);
@@ -243,20 +280,17 @@ async fn answer_within_budget(
 ) -> Result<Bytes, ProblemDetails> {
     let account = match account {
         Some(account) if route.method == Method::GET => account,
-        _ => return encode_answer(route, request).await.map(Bytes::from),
+        // A take cannot run again, because its notices are leased. So its answer is only counted.
+        Some(account) if route.is_long_poll => {
+            let json = (route.answer)(request).await?;
+            return Ok(Charge::new(&account, json.len()).attach_to(json));
+        }
+        _ => return (route.answer)(request).await.map(Bytes::from),
     };
-    let read = || encode_answer(route, request.clone());
+    let read = || (route.answer)(request.clone());
     let measure = |json: &Result<Vec<u8>, _>| json.as_ref().map_or(0, Vec::len);
     let share = BudgetShare::Replies;
     let (json, charge) =
         build_reply(&account, share, limits::BUDGET_WAIT_MAX, read, measure).await?;
     Ok(charge.attach_to(json?))
-}
-
-async fn encode_answer(route: &BoundRoute, request: ApiRequest) -> Result<Vec<u8>, ProblemDetails> {
-    let answer = (route.answer)(request).await?;
-    // A `Value` has only strings as keys, so it can always be written.
-    let mut json = serde_json::to_vec(&answer).unwrap_or_default();
-    json.shrink_to_fit();
-    Ok(json)
 }

@@ -21,6 +21,12 @@ pub const API_BODY_PAUSE_MAX: Duration = Duration::from_secs(20);
 pub const API_BODY_REST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the answer to a request may take after the body has arrived.
 pub const API_ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+/// The longest wait of a take, which adds to [`API_ANSWER_TIMEOUT`]. Many load balancers cut a
+/// request that has been silent for 60 s.
+pub(crate) const API_WAIT_MAX: Duration = Duration::from_secs(55);
+/// Waiting takes have at most the port's connections divided by this number. The rest is for other
+/// requests, such as their acknowledgements.
+pub(crate) const WAITING_TAKES_DIVISOR: usize = 2;
 /// How long a request for sessions or mailboxes is held while no leader answers. An election
 /// takes about a second, and a machine that loses its network is noticed after three seconds.
 pub const API_HOLD_MAX: Duration = Duration::from_secs(9);

@@ -16,6 +16,7 @@ use switchboard_api::{
     v1::{ItemStatus, write_values_response},
     validate::ValidationError,
 };
+use switchboard_engine::ValueError;
 use switchboard_node::ValueCallError;
 use switchboard_process::budget::BudgetFull;
 use tonic::{Code, Status};
@@ -209,6 +210,21 @@ impl ProblemDetails {
         Self::new(StatusCode::BAD_REQUEST, reasons::INVALID_VERSION, detail)
     }
 
+    /// An argument of a call for kept expiries is out of range, or names a reserved namespace.
+    pub(crate) fn invalid_option(error: &ValueError) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, reasons::INVALID, error.to_string())
+    }
+
+    pub(crate) fn too_many_takes() -> Self {
+        let detail = "too many takes wait at this node: run fewer workers, or try again later";
+        Self::new(StatusCode::TOO_MANY_REQUESTS, reasons::OVERLOADED, detail)
+    }
+
+    pub(crate) fn invalid_notice() -> Self {
+        let detail = "a shard has sent a notice with invalid data";
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, reasons::INTERNAL, detail)
+    }
+
     /// The key has no value.
     pub fn no_value() -> Self {
         Self::new(
@@ -257,6 +273,11 @@ impl ProblemDetails {
     pub fn outdated_plan() -> Self {
         let detail = "the cluster has changed since the plan was made: make a new plan";
         Self::new(StatusCode::CONFLICT, reasons::PLAN_OUTDATED, detail)
+    }
+
+    /// A message is not stored, because its deadline cannot be set now.
+    pub(crate) fn refused_deadline(reason: &str, detail: &str) -> Self {
+        Self::new(StatusCode::CONFLICT, reason, detail)
     }
 
     /// A message or another item was not processed.

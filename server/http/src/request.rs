@@ -12,7 +12,7 @@ use serde::{
 };
 use serde_json::{Map, Value};
 use switchboard_api::{v1::DeviceRef, validate};
-use switchboard_process::decode_base64;
+use switchboard_process::{decode_base64, http::HttpConnection};
 use switchboard_transport::decode_text;
 use uuid::Uuid;
 
@@ -29,6 +29,8 @@ pub struct ApiRequest {
     last_segment: String,
     query: String,
     body: Bytes,
+    /// Set for a long poll in HTTP/1.
+    pub(crate) connection: Option<HttpConnection>,
 }
 
 impl ApiRequest {
@@ -38,7 +40,16 @@ impl ApiRequest {
         let name = rest.and_then(|rest| rest.split('/').next()).unwrap_or_default();
         let last_segment = path.rsplit('/').next().unwrap_or_default().to_owned();
         let query = query.unwrap_or_default().to_owned();
-        Self { caller, last_segment, query, name: percent_decode_str(name).collect(), body }
+        let name = percent_decode_str(name).collect();
+        Self { caller, last_segment, query, name, body, connection: None }
+    }
+
+    /// Resolves when the client of a long poll may have gone.
+    pub(crate) async fn wait_for_hang_up(&self) {
+        match &self.connection {
+            Some(connection) => connection.wait_for_end_of_input().await,
+            None => std::future::pending().await,
+        }
     }
 
     /// Returns the user id from the URL path.

@@ -4,12 +4,25 @@ use std::sync::Arc;
 
 use axum::http::Method;
 use futures::{FutureExt as _, future::BoxFuture};
-use switchboard_node::Scope;
+use serde::Serialize;
+use serde_json::Value;
+use switchboard_node::{Scope, ValidApiKey};
 
-use crate::{ApiResult, HttpApi, access, messages, reports, request::ApiRequest, users, values};
+use crate::{
+    HttpApi, access,
+    expired::{self, TakenNotices},
+    messages,
+    problem::ProblemDetails,
+    reports,
+    request::ApiRequest,
+    users, values,
+};
 
-/// A method and a path, and the handler that answers them from a state of type `S`.
-pub struct Route<S> {
+type AnswerFuture<A> = BoxFuture<'static, Result<A, ProblemDetails>>;
+
+/// A method and a path, and the handler that answers them from a state of type `S`, with the JSON
+/// of an `A`.
+pub struct Route<S, A = Value> {
     /// The HTTP method.
     pub method: Method,
     /// The path, with parameters in braces.
@@ -17,7 +30,7 @@ pub struct Route<S> {
     /// What the caller's key must permit.
     pub scope: Scope,
     /// Answers a request whose caller has been checked.
-    pub answer: fn(Arc<S>, ApiRequest) -> BoxFuture<'static, ApiResult>,
+    pub answer: fn(Arc<S>, ApiRequest) -> AnswerFuture<A>,
 }
 
 /// A [`Route`] together with its state.
@@ -27,27 +40,60 @@ pub struct BoundRoute {
     pub(crate) scope: Scope,
     /// True if a node that is out of service refuses the route, and lets go of its caller.
     pub(crate) needs_service: bool,
-    pub(crate) answer: Box<dyn Fn(ApiRequest) -> BoxFuture<'static, ApiResult> + Send + Sync>,
+    /// True if the handler may wait for something to answer with.
+    pub(crate) is_long_poll: bool,
+    pub(crate) answer: Box<dyn Fn(ApiRequest) -> AnswerFuture<Vec<u8>> + Send + Sync>,
 }
 
-impl<S: Send + Sync + 'static> Route<S> {
+impl BoundRoute {
+    /// The notices of deadlines need the scope of messages instead of that of values. Only the body
+    /// names the namespace, so their handlers check again.
+    pub(crate) fn admits(&self, key: &ValidApiKey) -> bool {
+        let serves_deadlines = matches!(self.path, TAKE_PATH | ACK_PATH);
+        key.allows(self.scope) || (serves_deadlines && key.allows(Scope::SendMessages))
+    }
+}
+
+impl<S: Send + Sync + 'static, A: Serialize + 'static> Route<S, A> {
     /// Gives the route the state from which it answers.
     pub fn bind(&self, state: &Arc<S>) -> BoundRoute {
         let state = state.clone();
         let answer = self.answer;
-        let answer = Box::new(move |request| answer(state.clone(), request));
+        let answer =
+            Box::new(move |request| answer(state.clone(), request).map(encode_answer).boxed());
         BoundRoute {
             method: self.method.clone(),
             path: self.path,
             scope: self.scope,
             needs_service: false,
+            is_long_poll: false,
             answer,
         }
     }
 }
 
-/// The routes for back ends.
-pub static BACK_END_ROUTES: [Route<HttpApi>; 17] = [
+fn encode_answer(
+    answer: Result<impl Serialize, ProblemDetails>,
+) -> Result<Vec<u8>, ProblemDetails> {
+    // An answer has only strings as keys, so it can always be written.
+    let mut json = serde_json::to_vec(&answer?).unwrap_or_default();
+    json.shrink_to_fit();
+    Ok(json)
+}
+
+const TAKE_PATH: &str = "/v1/expired/take";
+const ACK_PATH: &str = "/v1/expired/ack";
+
+/// The long poll of back ends.
+pub static TAKE_ROUTE: Route<HttpApi, TakenNotices> = Route {
+    method: Method::POST,
+    path: TAKE_PATH,
+    scope: Scope::Values,
+    answer: |api, request| expired::take(api, request).boxed(),
+};
+
+/// The routes for back ends that answer at once.
+pub static BACK_END_ROUTES: [Route<HttpApi>; 19] = [
     Route {
         method: Method::POST,
         path: "/v1/messages",
@@ -149,5 +195,17 @@ pub static BACK_END_ROUTES: [Route<HttpApi>; 17] = [
         path: "/v1/values/{key}/increment",
         scope: Scope::Values,
         answer: |api, request| values::increment(api, request).boxed(),
+    },
+    Route {
+        method: Method::POST,
+        path: "/v1/expired/keep",
+        scope: Scope::Values,
+        answer: |api, request| expired::keep(api, request).boxed(),
+    },
+    Route {
+        method: Method::POST,
+        path: ACK_PATH,
+        scope: Scope::Values,
+        answer: |api, request| expired::ack(api, request).boxed(),
     },
 ];

@@ -11,7 +11,7 @@ use switchboard_engine::{
     Clock, SystemClock,
     internal::fs::{Files, RealFiles},
 };
-use switchboard_http::{LocalAccess, http_router};
+use switchboard_http::{HttpApi, LocalAccess, http_router};
 use switchboard_messaging::MessagingOptions;
 use switchboard_process::{
     bind,
@@ -196,10 +196,11 @@ fn serve_http(
     tasks.start("metrics", state, |(admin, readiness)| report_metrics(admin, readiness));
     tasks.start("cluster_metrics", server.admin().clone(), report_view);
     let operator_routes = operator_routes::bind_routes(server.admin());
-    let api =
-        http_router(&node.values, server.messaging(), &node.budget, local_access, operator_routes);
-    let pages = console::router(statuses.clone()).merge(api.merge(further_pages));
     let listener = node.health.ports.limit(listener, PortRule::HTTP);
+    let connections_max = listener.limit().connections_max();
+    let api = HttpApi::new(&node.values, &node.expiries, server.messaging(), connections_max);
+    let api = http_router(api, &node.budget, local_access, operator_routes);
+    let pages = console::router(statuses.clone()).merge(api.merge(further_pages));
     http::serve(listener, server.readiness(), pages, &node.shutdown)?;
     Ok(())
 }

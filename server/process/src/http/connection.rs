@@ -1,6 +1,7 @@
 //! One connection of an HTTP port, as its stream, its listener and its requests share it.
 
 use std::{
+    future::{pending, poll_fn},
     io,
     net::SocketAddr,
     pin::Pin,
@@ -15,7 +16,7 @@ use switchboard_service::{
     budget::{ClientAccount, ClientBudget},
     connections::{Admission, SpareSlot},
 };
-use tokio::{net::TcpStream, time::Instant};
+use tokio::{io::ReadBuf, net::TcpStream, time::Instant};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
@@ -115,6 +116,19 @@ impl HttpConnection {
         }
         request.extend(b"\r\n");
         Ok(DetachedConnection { socket: socket.into_std()?, peer: self.0.peer, request })
+    }
+
+    /// Resolves when the client has closed its sending side, or the connection has failed. Call it
+    /// only from a handler of HTTP/1: a socket wakes one task, which must be that of the server.
+    pub async fn wait_for_end_of_input(&self) {
+        let peeked = poll_fn(|context| match self.lock_socket() {
+            Some(socket) => socket.poll_peek(context, &mut ReadBuf::new(&mut [0])),
+            None => Poll::Ready(Ok(0)),
+        });
+        // The client has sent its next request, behind which no end can be seen.
+        if peeked.await.is_ok_and(|bytes| bytes > 0) {
+            pending().await
+        }
     }
 
     /// The address of the client, or of its proxy.

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use axum::http::Method;
 use serde_json::Value;
-use switchboard_http::{BACK_END_ROUTES, OPENAPI};
+use switchboard_http::{BACK_END_ROUTES, OPENAPI, TAKE_ROUTE};
 use switchboard_node::Scope;
 
 use super::ROUTES;
@@ -15,7 +15,8 @@ use super::ROUTES;
 /// The path, method and scope of each route, of back ends and of operators.
 fn served_routes() -> impl Iterator<Item = (&'static str, &'static Method, Scope)> {
     let of_back_ends = BACK_END_ROUTES.iter().map(|it| (it.path, &it.method, it.scope));
-    of_back_ends.chain(ROUTES.iter().map(|it| (it.path, &it.method, it.scope)))
+    let take = (TAKE_ROUTE.path, &TAKE_ROUTE.method, TAKE_ROUTE.scope);
+    of_back_ends.chain([take]).chain(ROUTES.iter().map(|it| (it.path, &it.method, it.scope)))
 }
 
 fn parse_openapi_document() -> Value {

@@ -107,7 +107,7 @@ pub(crate) fn assert_valid(schema: &str, json: &Value) {
     assert!(faults.is_empty(), "{schema}: {faults:?}");
 }
 
-fn api_key_client(store: &TestStore) -> ApiKeyServiceClient<Channel> {
+pub(crate) fn api_key_client(store: &TestStore) -> ApiKeyServiceClient<Channel> {
     ApiKeyServiceClient::new(store.channel.clone())
 }
 

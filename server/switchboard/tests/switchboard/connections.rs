@@ -31,6 +31,13 @@ fn request(address: SocketAddr, path: &str, headers: &str) -> (TcpStream, u16) {
     (socket, line.split(' ').nth(1).expect("a status").parse().unwrap())
 }
 
+/// Returns the header with a new API key for values.
+fn create_login(node: &TestProcess) -> String {
+    let created = run_successfully(["key", "create", "shop", "--scope=values", &store_flag(node)]);
+    let key = created.split_whitespace().find(|word| word.starts_with("sb_")).unwrap();
+    format!("Authorization: Bearer {key}\r\n")
+}
+
 fn assert_probes_are_answered(address: SocketAddr) {
     for path in ["/healthz", "/readyz", "/metrics"] {
         wait_until(path, || http_get(address, path).0.contains(" 200 "));
@@ -61,9 +68,7 @@ fn a_full_redis_port_refuses_only_further_clients_and_fails_the_status() {
 fn probes_and_the_console_are_answered_beside_leaked_http_connections() {
     let dir = tempfile::tempdir().unwrap();
     let node = start_small_node(dir.path());
-    let created = run_successfully(["key", "create", "shop", "--scope=values", &store_flag(&node)]);
-    let key = created.split_whitespace().find(|word| word.starts_with("sb_")).unwrap();
-    let login = format!("Authorization: Bearer {key}\r\n");
+    let login = create_login(&node);
     let http = node.address("store-http").unwrap();
     let leaked = Vec::from_iter((0..300).map(|_| request(http, "/v1/values/session", &login)));
     assert!(leaked.iter().all(|(_, status)| [404, 503].contains(status)));
@@ -74,6 +79,30 @@ fn probes_and_the_console_are_answered_beside_leaked_http_connections() {
     wait_until("an idle connection gives way", || {
         request(http, "/v1/values/session", &login).1 == 200
     });
+}
+
+#[test]
+fn waiting_takes_leave_half_of_the_http_port_to_other_requests() {
+    let dir = tempfile::tempdir().unwrap();
+    let node = start_small_node(dir.path());
+    run_successfully(["value", "keep-expired", "carts", &store_flag(&node)]);
+    let login = create_login(&node);
+    let http = node.address("store-http").unwrap();
+    let body = r#"{"namespace": "carts", "wait_ms": 60000}"#;
+    let head = format!("Host: localhost\r\n{login}Content-Length: {}\r\n", body.len());
+    let begin_take = |_| {
+        let mut socket = TcpStream::connect(http).unwrap();
+        write!(socket, "POST /v1/expired/take HTTP/1.1\r\n{head}\r\n{body}").unwrap();
+        socket.set_nonblocking(true).unwrap();
+        socket
+    };
+    let takes = Vec::from_iter((0..20).map(begin_take));
+    let is_refused = |socket: &&TcpStream| {
+        let mut start = [0; 12];
+        socket.peek(&mut start).is_ok() && &start == b"HTTP/1.1 429"
+    };
+    wait_until("all but 16 takes are refused", || takes.iter().filter(is_refused).count() == 4);
+    assert_eq!(request(http, "/v1/values/session", &login).1, 404);
 }
 
 /// On several threads, hyper can drop a call whose answer has already come, if GOAWAY follows it.

@@ -18,10 +18,10 @@ A route with *pages* answers with `next_cursor`. Unless that is `null`, ask agai
 fn format_row(method: &str, path: &str, operation: &Value) -> String {
     let method = method.to_uppercase();
     let summary = operation["summary"].as_str().unwrap();
-    let scope = match operation["security"][0]["apiKey"][0].as_str() {
-        Some(scope) => format!("`{scope}`"),
-        None => "none".to_owned(),
-    };
+    let choices = operation["security"].as_array().into_iter().flatten();
+    let scopes = Vec::from_iter(choices.filter_map(|choice| choice["apiKey"][0].as_str()));
+    let scope =
+        if scopes.is_empty() { "none".to_owned() } else { format!("`{}`", scopes.join("` or `")) };
     let mut parameters = operation["parameters"].as_array().into_iter().flatten();
     let has_pages = parameters.any(|parameter| parameter["name"] == "cursor");
     let pages = if has_pages { "yes" } else { "no" };
