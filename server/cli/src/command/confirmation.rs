@@ -17,6 +17,15 @@ pub(super) fn ask_yes_or_no(question: &str) -> Result<bool, CommandError> {
     Ok(["y", "yes"].contains(&answer.trim().to_lowercase().as_str()))
 }
 
+/// Fails if there is nobody to ask before something is deleted.
+pub(super) fn require_terminal() -> Result<(), CommandError> {
+    if std::io::stdin().is_terminal() {
+        return Ok(());
+    }
+    let error = CommandError::usage("cannot ask for confirmation: the input is not a terminal");
+    Err(error.with_help("add --yes to delete without confirmation"))
+}
+
 /// Makes a call that begins a move. `call` gets the value of `refuse_split`. If the move needs a
 /// split, this says so first. On a terminal it then asks, and in a script it splits without asking.
 pub(super) async fn begin_move<T, F: Future<Output = Result<T, Error>>>(

@@ -27,7 +27,7 @@ pub(crate) enum KeyCommand {
   switchboard key create anna --scope cluster:read,users:read,cluster:operate
 
 Scopes:
-  messages:send     send messages, as the system or for any user
+  messages:send     send messages for any user, and take their missed deadlines
   users:read        see devices, waiting messages and access lists of users
   users:revoke      end sessions and refuse older login tokens
   users:erase       erase all stored data of users

@@ -4,8 +4,6 @@
 mod access;
 mod reports;
 
-use std::io::IsTerminal as _;
-
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use switchboard_api::v1::{
@@ -20,7 +18,7 @@ use switchboard_process::telemetry;
 use switchboard_sdk::Client;
 
 use super::{
-    confirmation::ask_yes_or_no,
+    confirmation::{ask_yes_or_no, require_terminal},
     store_client::{StoreArgs, check_status},
 };
 use crate::limits::REVOCATION_TIMEOUT;
@@ -153,10 +151,7 @@ async fn is_confirmed(
     user: &bytes::Bytes,
     name: &str,
 ) -> Result<bool, CommandError> {
-    if !std::io::stdin().is_terminal() {
-        let error = CommandError::usage("cannot ask for confirmation: the input is not a terminal");
-        return Err(error.with_help("add --yes to delete without confirmation"));
-    }
+    require_terminal()?;
     let located = client.locate(vec![user.clone()], Read::Linearizable).await?;
     let located = located.results.into_iter().next().unwrap_or_default();
     check_status(located.status())?;

@@ -1,6 +1,8 @@
-//! `value get|put|delete|list|watch|import`: the key-value store.
+//! `value`: the key-value store.
 
+mod contents;
 mod embedded;
+mod expired;
 
 use std::{
     io::{IsTerminal as _, Read as _, Write as _},
@@ -19,7 +21,6 @@ use switchboard_api::{
     },
     validate,
 };
-use switchboard_engine::{Fields, SortedSet};
 use switchboard_import::{
     ImportOptions, NOTES_PREFIX, copy_database,
     redis_client::{PASSWORD_VARIABLE, RedisAddress},
@@ -27,15 +28,18 @@ use switchboard_import::{
 };
 use switchboard_output::{
     CommandError, ErrorContext as _, OutputFormat,
-    format::{encode_base64, format_time, format_user, parse_user},
-    print_json_line, print_line, row, table, wait_for, wait_with_progress,
+    format::{format_time, format_user, parse_user},
+    print_json_line, print_line, row, wait_for, wait_with_progress,
 };
 use switchboard_process::config::TimeUnit;
 use switchboard_sdk::Client;
 
+use self::{
+    contents::ValueContents,
+    expired::{AckExpiredArgs, KeepExpiredArgs, TakeExpiredArgs},
+};
 use super::store_client::StoreArgs;
 
-const DATA_KEYS: [&str; 2] = ["text", "data_base64"];
 /// How long `value import` waits for a connection to the store, or for a reply.
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -113,6 +117,22 @@ pub(crate) enum ValueCommand {
         #[command(flatten)]
         scope: ValueScopeArgs,
     },
+    /// Keep each expired value of a namespace as a notice, until a worker acknowledges it
+    #[command(after_help = "Examples:
+  switchboard value keep-expired carts
+  switchboard value keep-expired '' --for 24h
+  switchboard value keep-expired carts --off")]
+    KeepExpired(KeepExpiredArgs),
+    /// Wait for notices of expired values or missed deadlines, and lease them; JSON has all data
+    #[command(after_help = "Examples:
+  switchboard value take-expired carts
+  switchboard value take-expired carts --max 10 --wait 0 --output json
+  switchboard value take-expired switchboard.unacknowledged")]
+    TakeExpired(TakeExpiredArgs),
+    /// Delete notices that have been handled
+    #[command(after_help = "Examples:
+  switchboard value ack-expired carts RECEIPT")]
+    AckExpired(AckExpiredArgs),
     /// Copy the keys of a Redis database; a further run follows its changes and deletions
     #[command(after_help = "Examples:
   switchboard value import --from redis://127.0.0.1:6379 --dry-run
@@ -190,6 +210,9 @@ impl ValueCommand {
             Self::Watch { prefix, scope } => {
                 wait_for("changes of values", watch(scope.connect(prefix).await?, output)).await
             }
+            Self::KeepExpired(keep) => keep.run(output).await,
+            Self::TakeExpired(take) => take.run(output).await,
+            Self::AckExpired(ack) => ack.run(output).await,
             Self::Import(import) => {
                 wait_with_progress("the keys of Redis", import.run(output)).await
             }
@@ -233,77 +256,15 @@ async fn get(
     };
     let missing = || CommandError::new(format!("`{}` has no value", format_user(&name.key)));
     let value = value.ok_or_else(missing)?;
-    let mut object = describe_with_kind(&name.key, &value);
-    if value.kind() != ValueKind::String {
-        return print_fields(&value, object, output);
-    }
     let mut out = std::io::stdout();
-    if output == OutputFormat::Table && !out.is_terminal() {
+    if value.kind() == ValueKind::String && output == OutputFormat::Table && !out.is_terminal() {
         let written = out.write_all(&value.data).and_then(|()| out.flush());
         return written.map_err(|error| CommandError::write_output(&error));
     }
-    insert_bytes(&mut object, DATA_KEYS, &value.data);
-    output.print(&object, |_| String::from_utf8_lossy(&value.data))
-}
-
-/// Prints a hash as a table, and a set with one member in each line.
-fn print_fields(
-    value: &StoredValue,
-    mut object: Value,
-    output: OutputFormat,
-) -> Result<(), CommandError> {
-    let invalid = || CommandError::new("the store has sent an invalid list of fields");
-    let fields = Fields::decode(&value.data).ok_or_else(invalid)?;
-    if value.kind() == ValueKind::SortedSet {
-        return print_scores(&SortedSet::from_fields(&fields).ok_or_else(invalid)?, object, output);
-    }
-    let is_set = value.kind() == ValueKind::Set;
-    let mut items = Vec::new();
-    for (name, data) in fields.iter() {
-        let mut item = json!({});
-        if is_set {
-            insert_bytes(&mut item, DATA_KEYS, name);
-        } else {
-            insert_bytes(&mut item, ["name", "name_base64"], name);
-            insert_bytes(&mut item, DATA_KEYS, data);
-        }
-        items.push(item);
-    }
-    object[if is_set { "members" } else { "fields" }] = Value::Array(items);
-    output.print(&object, |_| {
-        if is_set {
-            return fields.iter().map(|(name, _)| format_user(name)).collect::<Vec<_>>().join("\n");
-        }
-        let rows = fields.iter().map(|(name, data)| [format_user(name), format_user(data)]);
-        table(["field", "value"]).add_rows(rows).to_string()
-    })
-}
-
-/// Prints members in the order of their scores. A score is text, because JSON has no infinity.
-fn print_scores(
-    members: &SortedSet,
-    mut object: Value,
-    output: OutputFormat,
-) -> Result<(), CommandError> {
-    let list = || members.range(0..members.len());
-    let describe = |(name, score): (&[u8], f64)| {
-        let mut item = json!({ "score": score.to_string() });
-        insert_bytes(&mut item, DATA_KEYS, name);
-        item
-    };
-    object["members"] = list().map(describe).collect();
-    output.print(&object, |_| {
-        let rows = list().map(|(name, score)| [format_user(name), score.to_string()]);
-        table(["member", "score"]).add_rows(rows).to_string()
-    })
-}
-
-/// Adds bytes to a JSON object: under the first key if they are UTF-8, and otherwise in Base64.
-fn insert_bytes(object: &mut Value, [text_key, base64_key]: [&str; 2], bytes: &[u8]) {
-    match str::from_utf8(bytes) {
-        Ok(text) => object[text_key] = text.into(),
-        Err(_) => object[base64_key] = encode_base64(bytes).into(),
-    }
+    let contents = ValueContents::decode(value.kind(), &value.data)?;
+    let mut object = describe_with_kind(&name.key, &value);
+    contents.insert_into(&mut object);
+    output.print(&object, |_| contents.format())
 }
 
 async fn scan_all(client: &Client, prefix: ValueRef) -> Result<Vec<StoredValue>, CommandError> {

@@ -17,6 +17,7 @@ mod encrypted_devices;
 mod encrypted_kills;
 mod encrypted_traffic;
 mod events;
+mod expired;
 mod failover;
 #[cfg(target_os = "linux")]
 mod file_systems;
