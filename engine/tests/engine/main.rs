@@ -3,6 +3,7 @@
 mod backup;
 mod commands;
 mod crash;
+mod examples;
 mod log;
 mod shard;
 mod store;
