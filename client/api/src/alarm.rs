@@ -121,6 +121,10 @@ alarms! {
     MEMORY = "memory", [store], RefusalIf("new data is refused");
     /// Two processes have the same `name`. The one that started first registers as `NAME@ADDRESS`.
     NAME = "name", [gateway, chat], Warning;
+    /// The [expired values](../expiries.md) of a namespace wait for a worker: for 15 minutes, or for a
+    /// quarter of their lifetime. Or they take a quarter of the memory at which their namespace
+    /// refuses new values.
+    NOTICES = "notices", [store], RefusalIf("the namespace refuses new values");
     /// Another node was started from an
     /// [older copy of its disk](../operations/repair.md#a-node-is-on-an-older-copy-of-its-disk),
     /// and has stopped.

@@ -15,12 +15,19 @@ use xxhash_rust::xxh3::xxh3_64;
 /// ```
 #[must_use]
 pub fn shard_of(user: &[u8], shards: u32) -> u32 {
+    if shards < 2 { 0 } else { shard_of_hash(xxh3_64(user), shards) }
+}
+
+/// Like [`shard_of`], for the hash of a user.
+#[doc(hidden)]
+#[must_use]
+pub fn shard_of_hash(hash: u64, shards: u32) -> u32 {
     let bits = shards.checked_ilog2().unwrap_or(0);
     if bits == 0 {
         return 0;
     }
     // At most 31 bits remain, so the cast loses nothing.
-    (xxh3_64(user) >> (64 - bits)) as u32
+    (hash >> (64 - bits)) as u32
 }
 
 #[cfg(test)]

@@ -91,6 +91,9 @@ impl write_values_response::Result {
                 "the values have reached `limits.value_memory_bytes_max`: delete some or raise it"
             }
             WriteOutcome::UserFull => "the user has 65,536 values in this namespace: delete some",
+            WriteOutcome::TooManyExpired => {
+                "too many expired values of this namespace wait: let a worker acknowledge them"
+            }
             WriteOutcome::WrongKind => "the key has another kind of value",
             WriteOutcome::TooManyFields => "the hash or the set would be larger than 8 MiB",
             WriteOutcome::Superseded => "the request id was used with a higher sequence number",

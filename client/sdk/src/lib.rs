@@ -51,6 +51,7 @@ mod cluster_guard;
 mod core;
 mod endpoint;
 mod error;
+mod expiries;
 mod holding;
 // Without this module, rustdoc sees its items as private, and warns of each link to them.
 #[cfg(not(doc))]
@@ -80,8 +81,9 @@ pub use registration::{Lease, LeaseState, Load, Registration};
 pub use switchboard_api::locate::{LocatedDevice, LocatedSession, LocatedUser};
 #[doc(no_inline)]
 pub use switchboard_engine::{
-    AsyncValueWatch, AsyncValues, Batch, DeviceId, Directory, DirectoryError, Expiry, MessageKind,
-    UpdateExpiry, Value, ValueChange, ValueError, ValueEvent, directory, internal::AccessPolicy,
+    AsyncValueWatch, AsyncValues, Batch, DeviceId, Directory, DirectoryError, ExpiredValue, Expiry,
+    ExpiryReceipt, MessageKind, TakeOptions, UpdateExpiry, Value, ValueChange, ValueError,
+    ValueEvent, directory, internal::AccessPolicy,
 };
 pub use switchboard_transport::{Backoff, CertificateFileError, Credentials};
 pub use watch::{SessionWatch, ValueWatch};

@@ -4,16 +4,17 @@ use std::{future::ready, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::StreamExt as _;
+use switchboard_api::reasons;
 use switchboard_api::v1::{
     self, ItemStatus, ValueWrite,
     methods::{ValueCollectionService, ValueService},
     value_write::Expiry,
 };
 use switchboard_engine::{
-    AsyncValueWatch, Value, ValueError, ValueEvent,
+    AsyncValueWatch, ExpiredValue, ExpiryReceipt, Value, ValueError, ValueEvent,
     internal::{
-        BackendFuture, Command, ValueBackend, ValueKey, ValueReply, limits::VALUE_PAGE_MAX,
-        unknown_outcome, value_event, value_watch,
+        BackendFuture, Command, TakeRequest, ValueBackend, ValueKey, ValueReply,
+        limits::VALUE_PAGE_MAX, unknown_outcome, value_event, value_watch,
     },
 };
 use switchboard_wire as wire;
@@ -22,6 +23,7 @@ use tokio_util::sync::DropGuard;
 use crate::{
     core::{CallTarget, ClientCore, OutgoingCall},
     error::{self, Error},
+    expiries,
     retries::RetryPolicy::WhenSlow,
 };
 
@@ -71,7 +73,7 @@ impl RemoteBackend {
                 let result = response.results.pop().unwrap_or_default();
                 if let Some(reply) = wire::decode_reply(result) {
                     let memory_bytes_max = reply.number.unsigned_abs();
-                    reply.check_outcome(memory_bytes_max)?;
+                    reply.check_outcome(&command.copy_value_namespace(), memory_bytes_max)?;
                     return Ok(reply);
                 }
                 explain_status(result)
@@ -108,6 +110,11 @@ fn user_of_scan(request: &v1::ScanValuesRequest) -> &[u8] {
 
 fn refusal(error: Error) -> ValueError {
     ValueError::Cluster(Box::new(error))
+}
+
+/// The error of a change that spans several shards. Only a rejection is known to have had no effect.
+fn explain_partial_change(error: Error) -> ValueError {
+    if error.is_rejected() { refusal(error) } else { unknown_outcome(error.to_string()) }
 }
 
 /// The error for a write without an outcome.
@@ -223,6 +230,34 @@ impl ValueBackend for RemoteBackend {
                 }
             }
         })
+    }
+
+    fn set_expiry_rule(
+        &self,
+        namespace: Bytes,
+        lifetime: Option<Duration>,
+    ) -> BackendFuture<'_, ()> {
+        let call = expiries::keep(&self.core, wire::encode_rule(namespace, lifetime));
+        Box::pin(async { call.await.map_err(explain_partial_change) })
+    }
+
+    fn take_expired(&self, request: TakeRequest) -> BackendFuture<'_, Vec<ExpiredValue>> {
+        Box::pin(async move {
+            let namespace = &request.namespace;
+            let taken = expiries::take(&self.core, wire::encode_take(&request)).await;
+            let taken = taken.map_err(|error| match &error {
+                Error::Rejected { reason, .. } if reason == reasons::NO_EXPIRY_RULE => {
+                    wire::not_keeping_expired(namespace)
+                }
+                _ => refusal(error),
+            })?;
+            taken.into_iter().map(|message| wire::decode_expired(namespace, message)).collect()
+        })
+    }
+
+    fn ack_expired(&self, namespace: Bytes, receipts: Vec<ExpiryReceipt>) -> BackendFuture<'_, ()> {
+        let call = expiries::ack(&self.core, wire::encode_ack(namespace, receipts));
+        Box::pin(async { call.await.map_err(explain_partial_change) })
     }
 
     fn watch(&self, prefix: ValueKey) -> BackendFuture<'_, AsyncValueWatch> {

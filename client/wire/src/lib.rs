@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 #![allow(missing_docs, reason = "no stable API, and most names say all")]
 
+mod expiries;
 mod sessions;
 mod values;
 mod writes;
@@ -13,6 +14,10 @@ use switchboard_api::limits as contract;
 use switchboard_engine::internal::limits as engine_limits;
 
 pub use self::{
+    expiries::{
+        decode_expired, decode_lifetime, decode_receipts, decode_take, encode_ack, encode_expired,
+        encode_rule, encode_take, not_keeping_expired,
+    },
     sessions::{
         decode_device, decode_message, decode_message_kind, decode_session, encode_device,
         encode_policy,

@@ -38,7 +38,7 @@ const FIELD_ACTIONS: [(FieldAction, Operation); 5] = [
     (FieldAction::Increment, Operation::IncrementField),
 ];
 
-const OUTCOMES: [(ValueOutcome, WriteOutcome); 10] = [
+const OUTCOMES: [(ValueOutcome, WriteOutcome); 11] = [
     (ValueOutcome::Applied, WriteOutcome::Applied),
     (ValueOutcome::NotFound, WriteOutcome::NotFound),
     (ValueOutcome::ConditionFailed, WriteOutcome::ConditionFailed),
@@ -49,6 +49,7 @@ const OUTCOMES: [(ValueOutcome, WriteOutcome); 10] = [
     (ValueOutcome::Superseded, WriteOutcome::Superseded),
     (ValueOutcome::WrongKind, WriteOutcome::WrongKind),
     (ValueOutcome::TooManyFields, WriteOutcome::TooManyFields),
+    (ValueOutcome::TooManyExpired, WriteOutcome::TooManyExpired),
 ];
 
 fn encode_by<E: PartialEq + Copy, M: Copy>(table: &[(E, M)], wanted: E) -> Option<M> {

@@ -10,7 +10,8 @@ use switchboard_api::v1::{self, register_request::Kind};
 use switchboard_controller::Controller;
 use switchboard_messaging::Leases;
 use switchboard_node::{
-    ClusterHistory, Forwarder, Leaders, LoadMonitor, NodeValues, Replicas, StoreNode, Watches,
+    ClusterHistory, Forwarder, Leaders, LoadMonitor, NodeExpiries, NodeValues, Replicas, StoreNode,
+    Watches,
 };
 use switchboard_service::Shutdown;
 use tokio::time::timeout;
@@ -43,6 +44,7 @@ use crate::{
 pub struct Admin {
     pub replicas: Arc<Replicas>,
     pub values: Arc<NodeValues>,
+    pub expiries: Arc<NodeExpiries>,
     pub(crate) leaders: Arc<Leaders>,
     pub forwarder: Arc<Forwarder>,
     pub leases: Arc<Leases>,
@@ -122,6 +124,7 @@ impl Admin {
         Arc::new(Self {
             replicas: replicas.clone(),
             values: node.values.clone(),
+            expiries: node.expiries.clone(),
             leaders: leaders.clone(),
             forwarder: forwarder.clone(),
             leases: leases.clone(),

@@ -12,8 +12,11 @@ use switchboard_api::{
     v1::{ForwardedError, ItemStatus},
     validate::ValidationError,
 };
-use switchboard_engine::CommandStatus;
-use switchboard_engine::internal::FormatFeature;
+use switchboard_engine::internal::{
+    FormatFeature,
+    limits::{ACKED_NOTICES_MAX, EXPIRY_RULES_MAX},
+};
+use switchboard_engine::{CommandStatus, ValueError};
 use switchboard_raft::{BarrierError, Overloaded, ProposeError, limits::OVERLOADED_RETRY_MAX};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt as _};
@@ -129,7 +132,11 @@ pub fn memory_full() -> Status {
 
 /// True for an error of [`memory_full`], also from another node.
 pub fn is_memory_full(error: &Status) -> bool {
-    error.get_details_error_info().is_some_and(|info| info.reason == reasons::MEMORY_FULL)
+    has_reason(error, reasons::MEMORY_FULL)
+}
+
+pub(crate) fn has_reason(error: &Status, reason: &str) -> bool {
+    error.get_details_error_info().is_some_and(|info| info.reason == reason)
 }
 
 pub(crate) fn from_propose_error(error: &ProposeError) -> Status {
@@ -227,6 +234,72 @@ pub fn check_applied(applied: CommandStatus) -> Result<(), Status> {
         }
     };
     Err(status(code, reason, message.to_owned(), None))
+}
+
+// Kept expiries
+
+/// A request has failed one of the engine's checks.
+#[expect(clippy::needless_pass_by_value, reason = "it is passed to `map_err`")]
+pub(crate) fn invalid_value_call(error: ValueError) -> Status {
+    let reason = match error {
+        ValueError::TooLong(_) => reasons::TEXT_LENGTH,
+        _ => reasons::INVALID,
+    };
+    status(Code::InvalidArgument, reason, error.to_string(), None)
+}
+
+pub(crate) fn lifetime_without_rule() -> Status {
+    let message = "the request has both `off` and `lifetime_ms`: set only one".to_owned();
+    status(Code::InvalidArgument, reasons::INVALID, message, None)
+}
+
+pub(crate) fn too_many_receipts(count: usize) -> Status {
+    let message = format!("the request has {count} receipts: the limit is {ACKED_NOTICES_MAX}");
+    status(Code::InvalidArgument, reasons::TOO_MANY_ITEMS, message, None)
+}
+
+/// `shard` names one that lacks the rule, if others have it.
+pub(crate) fn no_expiry_rule(namespace: &[u8], shard: Option<u32>) -> Status {
+    let namespace = namespace.escape_ascii();
+    let message = match shard {
+        Some(shard) => format!(
+            "shard {shard} does not keep the expired values of the namespace `{namespace}`, but \
+             others do: repeat `switchboard value keep-expired`"
+        ),
+        None => format!(
+            "the namespace `{namespace}` does not keep its expired values: turn that on with \
+             `switchboard value keep-expired`"
+        ),
+    };
+    status(Code::FailedPrecondition, reasons::NO_EXPIRY_RULE, message, None)
+}
+
+/// The cluster has as many rules as a shard takes.
+pub(crate) fn too_many_expiry_rules() -> Status {
+    let message = format!(
+        "{EXPIRY_RULES_MAX} namespaces keep their expired values, which is the limit: turn one off \
+         with `switchboard value keep-expired --off`"
+    );
+    status(Code::FailedPrecondition, reasons::TOO_MANY_EXPIRY_RULES, message, None)
+}
+
+/// One shard has failed with `error`, so the call must not promise that it had no effect.
+pub(crate) fn rule_is_incomplete(error: Status) -> Status {
+    if error.code() != Code::Unavailable && error.code() != Code::ResourceExhausted {
+        return error;
+    }
+    let cause = error.message();
+    let message =
+        format!("the rule may have changed in only some shards, so repeat the call: {cause}");
+    status(Code::Unavailable, reasons::OUTCOME_UNKNOWN, message, None)
+}
+
+pub(crate) fn notices_unreachable(shard: u32) -> Status {
+    let message = format!(
+        "shard {shard} does not answer, and the others have no expired value: see `switchboard \
+         cluster status`"
+    );
+    status(Code::Unavailable, reasons::NOT_LEADER, message, Some(RETRY_AFTER))
 }
 
 // Watches

@@ -21,9 +21,10 @@ use switchboard_api::{
     limits::GRPC_MESSAGE_BYTES_MAX,
     rpc::{Method as _, split_path},
     v1::methods::{
-        AccessService, CellPeerService, ClaimService, ClusterService, GatewayEventService,
-        GatewayService, KeyService, MailboxService, PeerService, PresenceService, ReportService,
-        SessionService, UserService, ValueCollectionService, ValueService,
+        AccessService, CellPeerService, ClaimService, ClusterService, ExpiryService,
+        GatewayEventService, GatewayService, KeyService, MailboxService, PeerService,
+        PresenceService, ReportService, SessionService, UserService, ValueCollectionService,
+        ValueService,
     },
 };
 use switchboard_service::{
@@ -47,7 +48,8 @@ const LARGE_REQUEST_SERVICES: [&str; 3] =
 const INTERNAL_SERVICES: [&str; 2] = [PeerService::NAME, CellPeerService::NAME];
 
 /// The services of clients, which a node that is out of service lets go.
-const CLIENT_SERVICES: [&str; 12] = [
+const CLIENT_SERVICES: [&str; 13] = [
+    ExpiryService::NAME,
     ValueService::NAME,
     ValueCollectionService::NAME,
     SessionService::NAME,
@@ -81,7 +83,8 @@ const SERVED_AFTER_REMOVAL: [&str; 3] = [
 
 /// The services that are charged to the budget of all clients. The others serve nodes, leases and
 /// operators.
-const BUDGETED_SERVICES: [&str; 9] = [
+const BUDGETED_SERVICES: [&str; 10] = [
+    ExpiryService::NAME,
     ValueService::NAME,
     ValueCollectionService::NAME,
     SessionService::NAME,

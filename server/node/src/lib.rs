@@ -9,6 +9,7 @@
 //!    ▼
 //!  history.rs      the last events of the cluster
 //!  load/           the busiest keys, users and clients, and the slowest calls
+//!  expiries/       the rules and notices of kept expiries
 //!  values/         the key-value store, in the types of the engine
 //!    ▼
 //!  cluster/        the replicas here, the other nodes, and which of them answers
@@ -25,6 +26,7 @@
 mod api_keys;
 mod cluster;
 pub mod errors;
+mod expiries;
 mod grpc;
 mod health;
 mod history;
@@ -65,6 +67,7 @@ pub use self::{
         watch_limits::{StreamPermit, WatchLimits},
         watches::{ShardWatch, Watches},
     },
+    expiries::{NodeExpiries, backlog::NoticeBacklog},
     grpc::{
         build_grpc_server,
         checks::{check_batch, check_operator_if, valid},

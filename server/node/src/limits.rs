@@ -89,6 +89,17 @@ pub const VALUE_PAGE_DEFAULT: u32 = 100;
 /// The Redis port publishes the events of about this many keys after one read of its setting.
 pub const VALUE_CHANGES_MAX: usize = 8_192;
 
+// Kept expiries
+
+/// How often a node asks the leaders for the notices of a namespace, while a take waits.
+pub(crate) const TAKE_SURVEY_INTERVAL: Duration = Duration::from_millis(50);
+/// Maximum number of takes that wait at a node. Each keeps its request in the memory of clients.
+pub const WAITING_TAKES_MAX: usize = 1_024;
+/// Notices raise an alarm from this age on.
+pub(crate) const NOTICE_ALARM_AGE: Duration = Duration::from_mins(15);
+/// They also raise it from this part of their lifetime, or of their memory limit.
+pub(crate) const NOTICE_ALARM_PERCENT: u32 = 25;
+
 // Watches
 
 /// How often a node checks that the replicas of its watches still follow their leaders.

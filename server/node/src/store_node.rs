@@ -23,6 +23,7 @@ use crate::{
         shard_map::ShardMap,
         watches::Watches,
     },
+    expiries::NodeExpiries,
     health::NodeHealth,
     history::ClusterHistory,
     load::LoadMonitor,
@@ -37,6 +38,7 @@ pub struct StoreNode {
     pub forwarder: Arc<Forwarder>,
     pub watches: Arc<Watches>,
     pub values: Arc<NodeValues>,
+    pub expiries: Arc<NodeExpiries>,
     pub(crate) memory: Arc<MemoryWatch>,
     pub budget: Arc<ClientBudget>,
     pub health: Arc<NodeHealth>,
@@ -70,6 +72,15 @@ impl StoreNode {
         let client_news = ClientNews::start(&replicas, &peers, &leaders, &shutdown);
         let values =
             NodeValues::new(&replicas, &peers, &leaders, &holder, &watches, &memory, &client_news);
+        let expiries = NodeExpiries::new(
+            &replicas,
+            &peers,
+            &leaders,
+            &holder,
+            &watches.limits,
+            &budget,
+            &shutdown,
+        );
         let health = NodeHealth::new(&replicas, &peers, &leaders, &holder);
         let load = LoadMonitor::new(&replicas, &peers);
 
@@ -93,6 +104,7 @@ impl StoreNode {
         Arc::new(Self {
             forwarder: Forwarder::new(&replicas, &peers, &leaders, &holder),
             values,
+            expiries,
             health,
             history: ClusterHistory::new(
                 replicas.node_id(),

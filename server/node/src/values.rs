@@ -175,6 +175,11 @@ impl NodeValues {
         self.memory.has_room_for(growth)
     }
 
+    /// Whether the namespace of `key` refuses new values, as far as a replica on this node knows.
+    pub fn has_too_many_notices(&self, key: &ValueKey) -> bool {
+        self.memory.has_too_many_notices(key)
+    }
+
     pub fn count_memory_refusals(&self, count: u64) {
         self.memory.count_refusals(count);
     }
@@ -311,12 +316,13 @@ impl NodeValues {
 
     /// Commits a `WriteValue` or a `WriteBatch` once, through elections and splits.
     pub async fn commit(self: &Arc<Self>, command: Command) -> Result<ValueReply, ValueError> {
+        let namespace = command.copy_value_namespace();
         let reply = match command {
             Command::WriteValue(write) => self.write_value(write).await?,
             Command::WriteBatch(batch) => self.write_batch(batch).await?,
             _ => return Err(ValueCallError::Invalid.into()),
         };
-        reply.check_outcome(self.memory_bytes_max())?;
+        reply.check_outcome(&namespace, self.memory_bytes_max())?;
         Ok(reply)
     }
 

@@ -2,9 +2,12 @@
 
 use std::{sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use switchboard_engine::{
-    AsyncValueWatch, Value, ValueError,
-    internal::{BackendFuture, Command, ValueBackend, ValueKey, ValueReply, unknown_outcome},
+    AsyncValueWatch, ExpiredValue, ExpiryReceipt, Value, ValueError,
+    internal::{
+        BackendFuture, Command, TakeRequest, ValueBackend, ValueKey, ValueReply, unknown_outcome,
+    },
 };
 use switchboard_node::{CallTimer, RequestTarget, StoreNode};
 
@@ -55,6 +58,11 @@ impl NodeBackend {
 
 fn refuse(cause: ClusterError) -> ValueError {
     ValueError::Cluster(Box::new(cause))
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it has the signature of `refuse`")]
+fn leave_unknown(cause: ClusterError) -> ValueError {
+    unknown_outcome(cause.to_string())
 }
 
 fn begin_read<'a>(node: &'a StoreNode, key: &ValueKey) -> CallTimer<'a> {
@@ -123,6 +131,26 @@ impl ValueBackend for NodeBackend {
 
     fn list_namespaces(&self, scope: ValueKey) -> BackendFuture<'_, Vec<Vec<u8>>> {
         self.read(move |node| async move { node.values.list_namespaces(&scope).await })
+    }
+
+    fn set_expiry_rule(
+        &self,
+        namespace: Bytes,
+        lifetime: Option<Duration>,
+    ) -> BackendFuture<'_, ()> {
+        self.call(leave_unknown, move |node| async move {
+            node.expiries.set_rule(namespace, lifetime).await
+        })
+    }
+
+    fn take_expired(&self, request: TakeRequest) -> BackendFuture<'_, Vec<ExpiredValue>> {
+        self.read(move |node| async move { node.expiries.take_values(&request).await })
+    }
+
+    fn ack_expired(&self, namespace: Bytes, receipts: Vec<ExpiryReceipt>) -> BackendFuture<'_, ()> {
+        self.call(leave_unknown, move |node| async move {
+            node.expiries.ack_receipts(namespace, receipts).await
+        })
     }
 
     fn watch(&self, prefix: ValueKey) -> BackendFuture<'_, AsyncValueWatch> {

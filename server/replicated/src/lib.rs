@@ -13,8 +13,8 @@ pub use switchboard_admin::backup_file::BackupFileError;
 #[doc(no_inline)]
 pub use switchboard_engine::{
     AsyncValueWatch, AsyncValues, Batch, DeviceId, Directory, DirectoryError, DirectoryKind,
-    Expiry, MessageKind, UpdateExpiry, Value, ValueChange, ValueError, ValueEvent, WrongDirectory,
-    directory, internal::AccessPolicy,
+    ExpiredValue, Expiry, ExpiryReceipt, MessageKind, TakeOptions, UpdateExpiry, Value,
+    ValueChange, ValueError, ValueEvent, WrongDirectory, directory, internal::AccessPolicy,
 };
 
 pub use self::{

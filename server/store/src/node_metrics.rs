@@ -9,7 +9,7 @@ use switchboard_admin::{
     Admin,
     view::{ClusterProblem, Severity, find_problems, summary::StoreSummary},
 };
-use switchboard_node::{NodeValues, Replicas};
+use switchboard_node::{NodeExpiries, NodeValues, Replicas};
 use switchboard_process::{
     Readiness,
     budget::{ClientBudget, CutReason},
@@ -99,6 +99,7 @@ pub(crate) async fn report_metrics(admin: Arc<Admin>, readiness: Readiness) {
     let state = report_at_scrapes(move || {
         report_state(&admin.replicas);
         report_traffic(&admin.values);
+        report_notices(&admin.expiries);
         report_client_memory(admin.values.client_budget());
     });
     join(state, report_health("store", readiness, alarm_names)).await;
@@ -137,6 +138,15 @@ const GAUGES: &[(&str, &str)] = &[
     (
         "switchboard_store_value_latency_seconds",
         "Percentiles of the time to answer a read or a write of values, over the last minute.",
+    ),
+    (
+        "switchboard_store_notices",
+        "Expired values of a namespace that wait for a worker, in the shards that this node leads.",
+    ),
+    ("switchboard_store_notice_memory_bytes", "Memory of these notices."),
+    (
+        "switchboard_store_oldest_notice_seconds",
+        "Time since the oldest of these notices has expired.",
     ),
     ("switchboard_store_client_memory_bytes", "Memory of the requests and replies of clients."),
     ("switchboard_store_client_memory_limit_bytes", "The limit for the memory of clients."),
@@ -275,6 +285,16 @@ fn report_traffic(values: &NodeValues) {
         gauge!("switchboard_store_value_latency_seconds", &labels).set(f64::from(us) / 1e6);
     }
     gauge!("switchboard_store_value_memory_limit_bytes").set(values.memory_bytes_max() as f64);
+}
+
+/// Only a namespace with a rule gets a label, and the number of rules is limited.
+fn report_notices(expiries: &NodeExpiries) {
+    for backlog in expiries.measure_backlogs() {
+        let gauge = |name: &'static str| gauge!(name, "namespace" => backlog.namespace.clone());
+        gauge("switchboard_store_notices").set(backlog.notices as f64);
+        gauge("switchboard_store_notice_memory_bytes").set(backlog.memory_bytes as f64);
+        gauge("switchboard_store_oldest_notice_seconds").set(backlog.oldest_age.as_secs_f64());
+    }
 }
 
 fn report_replica(shard: &str, group: &Group) {

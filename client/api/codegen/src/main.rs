@@ -14,7 +14,7 @@ use std::{
 use prost::Message as _;
 use protox::prost_reflect::DescriptorPool;
 
-const PROTO_FILES: [&str; 21] = [
+const PROTO_FILES: [&str; 22] = [
     "switchboard/v1/session.proto",
     "switchboard/v1/gateway.proto",
     "switchboard/v1/mailbox.proto",
@@ -29,6 +29,7 @@ const PROTO_FILES: [&str; 21] = [
     "switchboard/v1/access.proto",
     "switchboard/v1/report.proto",
     "switchboard/v1/value.proto",
+    "switchboard/v1/expiry.proto",
     "switchboard/v1/gateway_event.proto",
     "switchboard/v1/presence.proto",
     "switchboard/v1/split.proto",

@@ -83,6 +83,9 @@ pub mod message {
         Content = 0,
         /// Made by a gateway or chat process. The body is a `switchboard.device.v1.Receipt`.
         Receipt = 1,
+        /// Only in an item of `Enqueue` that has `ack_within_ms`. The recipient gets CONTENT. A node of
+        /// release 0.8.0 refuses this kind, and so cannot store the message without its deadline.
+        ContentWithDeadline = 2,
     }
     impl Kind {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -93,6 +96,7 @@ pub mod message {
             match self {
                 Self::Content => "CONTENT",
                 Self::Receipt => "RECEIPT",
+                Self::ContentWithDeadline => "CONTENT_WITH_DEADLINE",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -100,6 +104,7 @@ pub mod message {
             match value {
                 "CONTENT" => Some(Self::Content),
                 "RECEIPT" => Some(Self::Receipt),
+                "CONTENT_WITH_DEADLINE" => Some(Self::ContentWithDeadline),
                 _ => None,
             }
         }
@@ -3184,6 +3189,14 @@ pub mod enqueue_request {
         /// field for every sender but `switchboard:system`. A block applies in any case.
         #[prost(bool, tag = "8")]
         pub is_from_user: bool,
+        /// A deadline of at most 30 days, which needs the kind CONTENT_WITH_DEADLINE. Unless a device of the
+        /// recipient acknowledges the message within this time, `ExpiryService` has a notice in the namespace
+        /// `switchboard.unacknowledged`. A duplicate, refused or blocked message sets no deadline.
+        #[prost(uint64, tag = "9")]
+        pub ack_within_ms: u64,
+        /// For the notice, at most 1,024 bytes. The recipient does not get it.
+        #[prost(bytes = "bytes", tag = "10")]
+        pub note: ::prost::bytes::Bytes,
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3223,6 +3236,7 @@ pub mod enqueue_response {
         pub sessions: ::prost::alloc::vec::Vec<super::SessionInfo>,
         #[prost(uint64, tag = "4")]
         pub enqueued_at_ms: u64,
+        /// The real expiry, also if `ttl_ms` has asked for more than the maximum.
         #[prost(uint64, tag = "5")]
         pub expires_at_ms: u64,
         /// See `Message.franking_tag`.
@@ -3231,9 +3245,58 @@ pub mod enqueue_response {
         /// See `Message.is_muted`.
         #[prost(bool, tag = "7")]
         pub is_muted: bool,
+        #[prost(enumeration = "DeadlineRefusal", tag = "8")]
+        pub deadline_refusal: i32,
         /// With OVERLOADED: the store's memory is full. Try again when waiting messages have been read.
         #[prost(bool, tag = "20")]
         pub is_memory_full: bool,
+    }
+    /// Why a well-formed item with a deadline is INVALID. Its message is not stored.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum DeadlineRefusal {
+        /// With INVALID: the item is malformed, or a node runs release 0.8.0.
+        Unspecified = 0,
+        /// Run `switchboard cluster upgrade`.
+        FormatTooOld = 1,
+        /// The notices of missed deadlines take a quarter of the memory for values, or that memory is full.
+        NoMemory = 2,
+        /// The recipient has no such device.
+        UnknownDevice = 3,
+    }
+    impl DeadlineRefusal {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "DEADLINE_REFUSAL_UNSPECIFIED",
+                Self::FormatTooOld => "DEADLINE_REFUSAL_FORMAT_TOO_OLD",
+                Self::NoMemory => "DEADLINE_REFUSAL_NO_MEMORY",
+                Self::UnknownDevice => "DEADLINE_REFUSAL_UNKNOWN_DEVICE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "DEADLINE_REFUSAL_UNSPECIFIED" => Some(Self::Unspecified),
+                "DEADLINE_REFUSAL_FORMAT_TOO_OLD" => Some(Self::FormatTooOld),
+                "DEADLINE_REFUSAL_NO_MEMORY" => Some(Self::NoMemory),
+                "DEADLINE_REFUSAL_UNKNOWN_DEVICE" => Some(Self::UnknownDevice),
+                _ => None,
+            }
+        }
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -8162,6 +8225,2064 @@ pub mod cell_peer_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// The name of a value. Its shard is that of `user`, or without a user that of `key`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ValueRef {
+    /// 0 to 8,192 bytes.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// 0 to 64 bytes.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub namespace: ::prost::bytes::Bytes,
+    /// Empty: the value belongs to no user. Each user has keys of their own.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub user: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoredValue {
+    /// Only in a scan and in a watch.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// Up to 1.5 MiB. A hash or a set can grow to 8 MiB.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub data: ::prost::bytes::Bytes,
+    /// The length of the value, even if `data` is left out.
+    #[prost(uint32, tag = "3")]
+    pub size: u32,
+    /// Rises with each put and increment, also after a deletion. A touch keeps it.
+    #[prost(uint64, tag = "4")]
+    pub version: u64,
+    /// Unix milliseconds. 0: never.
+    #[prost(uint64, tag = "5")]
+    pub expires_at_ms: u64,
+    /// The time that is left. 0 if the value never expires, and in a watch.
+    #[prost(uint64, tag = "6")]
+    pub ttl_ms: u64,
+    #[prost(enumeration = "ValueKind", tag = "7")]
+    pub kind: i32,
+    /// The number of fields of a hash or a set. 0 in a scan and in a watch.
+    #[prost(uint32, tag = "8")]
+    pub fields: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetValuesRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<ValueRef>,
+    #[prost(bool, tag = "2")]
+    pub without_data: bool,
+    /// If there are any, the data of a hash or a set has only the fields with these names.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub field_names: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Set, with one key: the caller will write it with `if_version`, and has had this many conflicts in a
+    /// row. While callers compete for a key, the leader answers them one by one, each after the write of the
+    /// one before. A read waits for at most a second.
+    #[prost(uint32, optional, tag = "4")]
+    pub update_conflicts: ::core::option::Option<u32>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetValuesResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub results: ::prost::alloc::vec::Vec<get_values_response::Result>,
+}
+/// Nested message and enum types in `GetValuesResponse`.
+pub mod get_values_response {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Result {
+        /// TOO_LARGE: the response was full, so ask for this key again. The first key always fits.
+        #[prost(enumeration = "super::ItemStatus", tag = "1")]
+        pub status: i32,
+        /// Unset with OK: there is no such value.
+        #[prost(message, optional, tag = "2")]
+        pub value: ::core::option::Option<super::StoredValue>,
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ValueWrite {
+    #[prost(message, optional, tag = "1")]
+    pub key: ::core::option::Option<ValueRef>,
+    #[prost(enumeration = "value_write::Operation", tag = "2")]
+    pub operation: i32,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub data: ::prost::bytes::Bytes,
+    #[prost(sint64, tag = "4")]
+    pub by: i64,
+    /// The version that the value must have. 0: it must not exist.
+    #[prost(uint64, optional, tag = "8")]
+    pub if_version: ::core::option::Option<u64>,
+    #[prost(enumeration = "value_write::Condition", tag = "9")]
+    pub condition: i32,
+    /// Empty, or 16 bytes that make this write safe to send again: for 5 minutes, a repeat has no
+    /// effect and gets the first result. Each id takes about 140 bytes of the memory limit meanwhile.
+    #[prost(bytes = "bytes", tag = "10")]
+    pub request_id: ::prost::bytes::Bytes,
+    /// Once a write is answered, its id can serve another write with a higher number. That saves memory.
+    #[prost(uint64, tag = "11")]
+    pub request_sequence: u64,
+    /// What a PUT writes, or what a change of fields expects.
+    #[prost(enumeration = "ValueKind", tag = "12")]
+    pub kind: i32,
+    /// Unset: the value never expires.
+    #[prost(oneof = "value_write::Expiry", tags = "5, 6, 7")]
+    pub expiry: ::core::option::Option<value_write::Expiry>,
+}
+/// Nested message and enum types in `ValueWrite`.
+pub mod value_write {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Operation {
+        Put = 0,
+        Delete = 1,
+        /// Changes only the expiry.
+        Touch = 2,
+        /// Adds `by` to a decimal number. A missing value counts as 0, and gets the expiry.
+        Increment = 3,
+        /// Removes the user's values in the namespace whose keys begin with `key`. Takes no condition.
+        DeleteAll = 4,
+        /// The next four change a hash or a set, and their `data` is a list of fields. A missing value is
+        /// created with the expiry, and a value without fields is deleted.
+        SetFields = 5,
+        /// Leaves the fields that exist as they are.
+        AddFields = 6,
+        RemoveFields = 7,
+        /// Adds the decimal number in the only field of `data` to that field of a hash.
+        IncrementField = 8,
+        /// Removes all values without a user from the namespace, in the shard of `key`. Takes no condition.
+        FlushShard = 9,
+        /// Like DELETE, but subscribers of the Redis protocol get no event.
+        DeleteRenamed = 10,
+    }
+    impl Operation {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Put => "PUT",
+                Self::Delete => "DELETE",
+                Self::Touch => "TOUCH",
+                Self::Increment => "INCREMENT",
+                Self::DeleteAll => "DELETE_ALL",
+                Self::SetFields => "SET_FIELDS",
+                Self::AddFields => "ADD_FIELDS",
+                Self::RemoveFields => "REMOVE_FIELDS",
+                Self::IncrementField => "INCREMENT_FIELD",
+                Self::FlushShard => "FLUSH_SHARD",
+                Self::DeleteRenamed => "DELETE_RENAMED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "PUT" => Some(Self::Put),
+                "DELETE" => Some(Self::Delete),
+                "TOUCH" => Some(Self::Touch),
+                "INCREMENT" => Some(Self::Increment),
+                "DELETE_ALL" => Some(Self::DeleteAll),
+                "SET_FIELDS" => Some(Self::SetFields),
+                "ADD_FIELDS" => Some(Self::AddFields),
+                "REMOVE_FIELDS" => Some(Self::RemoveFields),
+                "INCREMENT_FIELD" => Some(Self::IncrementField),
+                "FLUSH_SHARD" => Some(Self::FlushShard),
+                "DELETE_RENAMED" => Some(Self::DeleteRenamed),
+                _ => None,
+            }
+        }
+    }
+    /// All but ALWAYS require that the value exists.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Condition {
+        Always = 0,
+        Exists = 1,
+        Expires = 2,
+        NeverExpires = 3,
+        /// Its expiry is before the new one.
+        ExpiresEarlier = 4,
+        /// It has an expiry after the new one.
+        ExpiresLater = 5,
+        /// It has an expiry after the new one, or none.
+        LivesLonger = 6,
+        /// Its expiry is the new one.
+        ExpiresThen = 7,
+    }
+    impl Condition {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Always => "ALWAYS",
+                Self::Exists => "EXISTS",
+                Self::Expires => "EXPIRES",
+                Self::NeverExpires => "NEVER_EXPIRES",
+                Self::ExpiresEarlier => "EXPIRES_EARLIER",
+                Self::ExpiresLater => "EXPIRES_LATER",
+                Self::LivesLonger => "LIVES_LONGER",
+                Self::ExpiresThen => "EXPIRES_THEN",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "ALWAYS" => Some(Self::Always),
+                "EXISTS" => Some(Self::Exists),
+                "EXPIRES" => Some(Self::Expires),
+                "NEVER_EXPIRES" => Some(Self::NeverExpires),
+                "EXPIRES_EARLIER" => Some(Self::ExpiresEarlier),
+                "EXPIRES_LATER" => Some(Self::ExpiresLater),
+                "LIVES_LONGER" => Some(Self::LivesLonger),
+                "EXPIRES_THEN" => Some(Self::ExpiresThen),
+                _ => None,
+            }
+        }
+    }
+    /// Unset: the value never expires.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Expiry {
+        /// At least 1.
+        #[prost(uint64, tag = "5")]
+        TtlMs(u64),
+        /// Unix milliseconds, at least 1. If the time has passed, the write deletes the value.
+        #[prost(uint64, tag = "6")]
+        ExpiresAtMs(u64),
+        #[prost(bool, tag = "7")]
+        KeepExpiry(bool),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WriteValuesRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub writes: ::prost::alloc::vec::Vec<ValueWrite>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WriteValuesResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub results: ::prost::alloc::vec::Vec<write_values_response::Result>,
+    #[prost(message, repeated, tag = "2")]
+    pub faults: ::prost::alloc::vec::Vec<ItemFault>,
+}
+/// Nested message and enum types in `WriteValuesResponse`.
+pub mod write_values_response {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Result {
+        /// OK: see `outcome`. OVERLOADED: no effect. UNAVAILABLE: the write may have taken effect.
+        #[prost(enumeration = "super::ItemStatus", tag = "1")]
+        pub status: i32,
+        #[prost(enumeration = "super::WriteOutcome", tag = "2")]
+        pub outcome: i32,
+        /// The version of the value afterwards, even if the write was refused. 0: there is no value.
+        #[prost(uint64, tag = "3")]
+        pub version: u64,
+        /// The sum of an increment, or the number of values or fields that were added or removed. After
+        /// FLUSH_SHARD: the number of shards that the cell of `key` has. With MEMORY_FULL: the limit
+        /// in bytes.
+        #[prost(sint64, tag = "4")]
+        pub number: i64,
+    }
+}
+/// It gets one result, with the version of all written values or with the first refusal.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ApplyValuesRequest {
+    /// 1 to 1,024, with one key or one user, and 1.5 MiB of keys and data. Each sees those before it. Only
+    /// the first may have a request id, which stands for all. DELETE_ALL and FLUSH_SHARD are not allowed.
+    #[prost(message, repeated, tag = "1")]
+    pub writes: ::prost::alloc::vec::Vec<ValueWrite>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CountValuesRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub namespace: ::prost::bytes::Bytes,
+    /// Empty: the values that belong to no user.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub user: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CountValuesResponse {
+    #[prost(uint64, tag = "1")]
+    pub count: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListNamespacesRequest {
+    /// Empty: the values that belong to no user.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub user: ::prost::bytes::Bytes,
+    /// From the previous page.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub after: ::core::option::Option<::prost::bytes::Bytes>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListNamespacesResponse {
+    /// At most 1,024.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub namespaces: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Unset: this is the last page.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub next_after: ::core::option::Option<::prost::bytes::Bytes>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScanValuesRequest {
+    #[prost(message, optional, tag = "1")]
+    pub prefix: ::core::option::Option<ValueRef>,
+    /// From the previous page.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub after: ::core::option::Option<::prost::bytes::Bytes>,
+    /// 0 means 100. At most 1,024.
+    #[prost(uint32, tag = "3")]
+    pub limit: u32,
+    #[prost(bool, tag = "4")]
+    pub without_data: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ScanValuesResponse {
+    /// Any page may have fewer than `limit`, or none.
+    #[prost(message, repeated, tag = "1")]
+    pub values: ::prost::alloc::vec::Vec<StoredValue>,
+    /// Unset: this is the last page.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub next_after: ::core::option::Option<::prost::bytes::Bytes>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WatchValuesRequest {
+    #[prost(message, optional, tag = "1")]
+    pub prefix: ::core::option::Option<ValueRef>,
+    /// Set by nodes: only these shards, from the replicas of the called node.
+    #[prost(uint32, repeated, tag = "2")]
+    pub shards: ::prost::alloc::vec::Vec<u32>,
+    /// Set by nodes: instead of the prefix, the deleted and expired values that belong to no user. Renamed
+    /// and flushed ones are left out.
+    #[prost(bool, tag = "3")]
+    pub all_removals: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WatchValuesResponse {
+    #[prost(enumeration = "watch_values_response::Change", tag = "1")]
+    pub change: i32,
+    /// Without its data.
+    #[prost(message, optional, tag = "2")]
+    pub value: ::core::option::Option<StoredValue>,
+    /// Only with `all_removals`.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub namespace: ::prost::bytes::Bytes,
+}
+/// Nested message and enum types in `WatchValuesResponse`.
+pub mod watch_values_response {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Change {
+        Started = 0,
+        Written = 1,
+        Touched = 2,
+        Deleted = 3,
+        Expired = 4,
+    }
+    impl Change {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Started => "STARTED",
+                Self::Written => "WRITTEN",
+                Self::Touched => "TOUCHED",
+                Self::Deleted => "DELETED",
+                Self::Expired => "EXPIRED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "STARTED" => Some(Self::Started),
+                "WRITTEN" => Some(Self::Written),
+                "TOUCHED" => Some(Self::Touched),
+                "DELETED" => Some(Self::Deleted),
+                "EXPIRED" => Some(Self::Expired),
+                _ => None,
+            }
+        }
+    }
+}
+/// The data of a hash or a set is a list of fields in the order of their names: for each, the name and
+/// then the value, both after their length as a varint. In a set, the values are empty.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ValueKind {
+    String = 0,
+    Hash = 1,
+    Set = 2,
+    /// Like a set, but each value is a score: a little-endian IEEE 754 number of 8 bytes, and not NaN.
+    /// What is said of the fields of a set holds for these too.
+    SortedSet = 3,
+}
+impl ValueKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::String => "STRING",
+            Self::Hash => "HASH",
+            Self::Set => "SET",
+            Self::SortedSet => "SORTED_SET",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "STRING" => Some(Self::String),
+            "HASH" => Some(Self::Hash),
+            "SET" => Some(Self::Set),
+            "SORTED_SET" => Some(Self::SortedSet),
+            _ => None,
+        }
+    }
+}
+/// Whether a write has taken effect, or why not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum WriteOutcome {
+    /// The status of the item is not OK.
+    NoOutcome = 0,
+    Applied = 1,
+    /// There is no value to delete or to touch, or no field to add or to remove.
+    NotFound = 2,
+    ConditionFailed = 3,
+    NotAnInteger = 4,
+    /// The sum does not fit a signed number of 64 bits.
+    IntegerOverflow = 5,
+    /// The values of the shard have reached their memory limit.
+    MemoryFull = 6,
+    /// The user has 65,536 values in this namespace.
+    UserFull = 7,
+    /// The request id was used with a higher sequence number.
+    Superseded = 8,
+    /// The operation is for another kind of value.
+    WrongKind = 9,
+    /// The hash or the set would grow beyond 8 MiB.
+    TooManyFields = 10,
+    /// The notices of the namespace take a quarter of the memory limit, so it takes no new values.
+    TooManyExpired = 11,
+}
+impl WriteOutcome {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::NoOutcome => "NO_OUTCOME",
+            Self::Applied => "APPLIED",
+            Self::NotFound => "NOT_FOUND",
+            Self::ConditionFailed => "CONDITION_FAILED",
+            Self::NotAnInteger => "NOT_AN_INTEGER",
+            Self::IntegerOverflow => "INTEGER_OVERFLOW",
+            Self::MemoryFull => "MEMORY_FULL",
+            Self::UserFull => "USER_FULL",
+            Self::Superseded => "SUPERSEDED",
+            Self::WrongKind => "WRONG_KIND",
+            Self::TooManyFields => "TOO_MANY_FIELDS",
+            Self::TooManyExpired => "TOO_MANY_EXPIRED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "NO_OUTCOME" => Some(Self::NoOutcome),
+            "APPLIED" => Some(Self::Applied),
+            "NOT_FOUND" => Some(Self::NotFound),
+            "CONDITION_FAILED" => Some(Self::ConditionFailed),
+            "NOT_AN_INTEGER" => Some(Self::NotAnInteger),
+            "INTEGER_OVERFLOW" => Some(Self::IntegerOverflow),
+            "MEMORY_FULL" => Some(Self::MemoryFull),
+            "USER_FULL" => Some(Self::UserFull),
+            "SUPERSEDED" => Some(Self::Superseded),
+            "WRONG_KIND" => Some(Self::WrongKind),
+            "TOO_MANY_FIELDS" => Some(Self::TooManyFields),
+            "TOO_MANY_EXPIRED" => Some(Self::TooManyExpired),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+#[cfg(feature = "grpc")]
+pub mod value_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// The key-value store. Every node answers for every key. While a shard elects a leader, the node
+    /// holds the request for up to 10 seconds.
+    #[derive(Debug, Clone)]
+    pub struct ValueServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl ValueServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> ValueServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ValueServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ValueServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Reads up to 1,024 values. A read sees every write that was answered before it.
+        pub async fn get(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetValuesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetValuesResponse>,
+            tonic::Status,
+        > {
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ValueService/Get";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
+        }
+        /// Makes up to 1,024 writes, each atomic by itself. The writes to one key keep their order.
+        pub async fn write(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WriteValuesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::WriteValuesResponse>,
+            tonic::Status,
+        > {
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ValueService/Write";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
+        }
+        /// Returns a page of the values whose keys have a prefix, in byte order.
+        pub async fn scan(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ScanValuesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ScanValuesResponse>,
+            tonic::Status,
+        > {
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ValueService/Scan";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
+        }
+        /// Sends STARTED, and then each change under a prefix. It never skips a change: it ends with
+        /// UNAVAILABLE instead. Then watch again, and scan after STARTED.
+        pub async fn watch(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WatchValuesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::WatchValuesResponse>>,
+            tonic::Status,
+        > {
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ValueService/Watch";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::open_stream(&mut self.inner, path, request).await
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "grpc")]
+pub mod value_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ValueServiceServer.
+    #[async_trait]
+    pub trait ValueService: std::marker::Send + std::marker::Sync + 'static {
+        /// Reads up to 1,024 values. A read sees every write that was answered before it.
+        async fn get(
+            &self,
+            request: tonic::Request<super::GetValuesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetValuesResponse>,
+            tonic::Status,
+        >;
+        /// Makes up to 1,024 writes, each atomic by itself. The writes to one key keep their order.
+        async fn write(
+            &self,
+            request: tonic::Request<super::WriteValuesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::WriteValuesResponse>,
+            tonic::Status,
+        >;
+        /// Returns a page of the values whose keys have a prefix, in byte order.
+        async fn scan(
+            &self,
+            request: tonic::Request<super::ScanValuesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ScanValuesResponse>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the Watch method.
+        type WatchStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::WatchValuesResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Sends STARTED, and then each change under a prefix. It never skips a change: it ends with
+        /// UNAVAILABLE instead. Then watch again, and scan after STARTED.
+        async fn watch(
+            &self,
+            request: tonic::Request<super::WatchValuesRequest>,
+        ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
+    }
+    /// The key-value store. Every node answers for every key. While a shard elects a leader, the node
+    /// holds the request for up to 10 seconds.
+    #[derive(Debug)]
+    pub struct ValueServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ValueServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for ValueServiceServer<T>
+    where
+        T: ValueService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/switchboard.v1.ValueService/Get" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetSvc<T: ValueService>(pub Arc<T>);
+                    impl<
+                        T: ValueService,
+                    > tonic::server::UnaryService<super::GetValuesRequest>
+                    for GetSvc<T> {
+                        type Response = super::GetValuesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetValuesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ValueService>::get(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/switchboard.v1.ValueService/Write" => {
+                    #[allow(non_camel_case_types)]
+                    struct WriteSvc<T: ValueService>(pub Arc<T>);
+                    impl<
+                        T: ValueService,
+                    > tonic::server::UnaryService<super::WriteValuesRequest>
+                    for WriteSvc<T> {
+                        type Response = super::WriteValuesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::WriteValuesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ValueService>::write(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WriteSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/switchboard.v1.ValueService/Scan" => {
+                    #[allow(non_camel_case_types)]
+                    struct ScanSvc<T: ValueService>(pub Arc<T>);
+                    impl<
+                        T: ValueService,
+                    > tonic::server::UnaryService<super::ScanValuesRequest>
+                    for ScanSvc<T> {
+                        type Response = super::ScanValuesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ScanValuesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ValueService>::scan(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ScanSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/switchboard.v1.ValueService/Watch" => {
+                    #[allow(non_camel_case_types)]
+                    struct WatchSvc<T: ValueService>(pub Arc<T>);
+                    impl<
+                        T: ValueService,
+                    > tonic::server::ServerStreamingService<super::WatchValuesRequest>
+                    for WatchSvc<T> {
+                        type Response = super::WatchValuesResponse;
+                        type ResponseStream = T::WatchStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::WatchValuesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ValueService>::watch(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WatchSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ValueServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "switchboard.v1.ValueService";
+    impl<T> tonic::server::NamedService for ValueServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// Generated client implementations.
+#[cfg(feature = "grpc")]
+pub mod value_collection_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Calls on several values at once.
+    #[derive(Debug, Clone)]
+    pub struct ValueCollectionServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl ValueCollectionServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> ValueCollectionServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ValueCollectionServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ValueCollectionServiceClient::new(
+                InterceptedService::new(inner, interceptor),
+            )
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Makes all writes or none.
+        pub async fn apply(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ApplyValuesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::WriteValuesResponse>,
+            tonic::Status,
+        > {
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ValueCollectionService/Apply";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
+        }
+        /// Counts the values of a namespace. An expired value counts for a second or two.
+        pub async fn count(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CountValuesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CountValuesResponse>,
+            tonic::Status,
+        > {
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ValueCollectionService/Count";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
+        }
+        /// Returns a page of the namespaces that have values, ordered by length and then by bytes.
+        pub async fn list_namespaces(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListNamespacesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListNamespacesResponse>,
+            tonic::Status,
+        > {
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ValueCollectionService/ListNamespaces";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "grpc")]
+pub mod value_collection_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ValueCollectionServiceServer.
+    #[async_trait]
+    pub trait ValueCollectionService: std::marker::Send + std::marker::Sync + 'static {
+        /// Makes all writes or none.
+        async fn apply(
+            &self,
+            request: tonic::Request<super::ApplyValuesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::WriteValuesResponse>,
+            tonic::Status,
+        >;
+        /// Counts the values of a namespace. An expired value counts for a second or two.
+        async fn count(
+            &self,
+            request: tonic::Request<super::CountValuesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CountValuesResponse>,
+            tonic::Status,
+        >;
+        /// Returns a page of the namespaces that have values, ordered by length and then by bytes.
+        async fn list_namespaces(
+            &self,
+            request: tonic::Request<super::ListNamespacesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListNamespacesResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Calls on several values at once.
+    #[derive(Debug)]
+    pub struct ValueCollectionServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ValueCollectionServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>>
+    for ValueCollectionServiceServer<T>
+    where
+        T: ValueCollectionService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/switchboard.v1.ValueCollectionService/Apply" => {
+                    #[allow(non_camel_case_types)]
+                    struct ApplySvc<T: ValueCollectionService>(pub Arc<T>);
+                    impl<
+                        T: ValueCollectionService,
+                    > tonic::server::UnaryService<super::ApplyValuesRequest>
+                    for ApplySvc<T> {
+                        type Response = super::WriteValuesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ApplyValuesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ValueCollectionService>::apply(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ApplySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/switchboard.v1.ValueCollectionService/Count" => {
+                    #[allow(non_camel_case_types)]
+                    struct CountSvc<T: ValueCollectionService>(pub Arc<T>);
+                    impl<
+                        T: ValueCollectionService,
+                    > tonic::server::UnaryService<super::CountValuesRequest>
+                    for CountSvc<T> {
+                        type Response = super::CountValuesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CountValuesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ValueCollectionService>::count(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CountSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/switchboard.v1.ValueCollectionService/ListNamespaces" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListNamespacesSvc<T: ValueCollectionService>(pub Arc<T>);
+                    impl<
+                        T: ValueCollectionService,
+                    > tonic::server::UnaryService<super::ListNamespacesRequest>
+                    for ListNamespacesSvc<T> {
+                        type Response = super::ListNamespacesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListNamespacesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ValueCollectionService>::list_namespaces(
+                                        &inner,
+                                        request,
+                                    )
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListNamespacesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ValueCollectionServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "switchboard.v1.ValueCollectionService";
+    impl<T> tonic::server::NamedService for ValueCollectionServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeepExpiredRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub namespace: ::prost::bytes::Bytes,
+    /// How long a notice waits for its acknowledgement: 1 second to 365 days. 0 means 7 days.
+    #[prost(uint64, tag = "2")]
+    pub lifetime_ms: u64,
+    /// Removes the rule, and deletes its notices.
+    #[prost(bool, tag = "3")]
+    pub off: bool,
+    /// Empty, or 16 random bytes. A late attempt with the same id then cannot undo a later call.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub request_id: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeepExpiredResponse {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListExpiryRulesRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListExpiryRulesResponse {
+    /// Ordered by namespace.
+    #[prost(message, repeated, tag = "1")]
+    pub rules: ::prost::alloc::vec::Vec<list_expiry_rules_response::Rule>,
+}
+/// Nested message and enum types in `ListExpiryRulesResponse`.
+pub mod list_expiry_rules_response {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Rule {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub namespace: ::prost::bytes::Bytes,
+        /// The shortest, if the shards differ.
+        #[prost(uint64, tag = "2")]
+        pub lifetime_ms: u64,
+        /// The notices that no worker has acknowledged, including the leased ones.
+        #[prost(uint64, tag = "3")]
+        pub notices: u64,
+        #[prost(uint64, tag = "4")]
+        pub memory_bytes: u64,
+        /// The time since the oldest of them has expired. 0 without notices.
+        #[prost(uint64, tag = "5")]
+        pub oldest_age_ms: u64,
+        /// Not 0 if a call of `Keep` has failed halfway.
+        #[prost(uint32, tag = "6")]
+        pub shards_without_rule: u32,
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TakeExpiredRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub namespace: ::prost::bytes::Bytes,
+    /// 0 means 100. At most 1,000. An answer has at most 1 MiB, unless it is one larger notice.
+    #[prost(uint32, tag = "2")]
+    pub max: u32,
+    /// No other worker gets these notices for this long, unless their shard gets a new leader. 0 means
+    /// 30 seconds. At most 12 hours.
+    #[prost(uint64, tag = "3")]
+    pub lease_ms: u64,
+    /// How long to wait if there is no notice. At most 60 seconds.
+    #[prost(uint64, tag = "4")]
+    pub wait_ms: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TakeExpiredResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub expired: ::prost::alloc::vec::Vec<ExpiredValue>,
+}
+/// A notice. Its user, key and version are the same each time that it is delivered.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExpiredValue {
+    /// Empty: the value belonged to no user.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub user: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: ::prost::bytes::Bytes,
+    /// As in `StoredValue`, so a hash or a set can have 8 MiB.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub data: ::prost::bytes::Bytes,
+    #[prost(enumeration = "ValueKind", tag = "4")]
+    pub kind: i32,
+    #[prost(uint64, tag = "5")]
+    pub version: u64,
+    /// Unix milliseconds.
+    #[prost(uint64, tag = "6")]
+    pub expired_at_ms: u64,
+    #[prost(string, tag = "7")]
+    pub receipt: ::prost::alloc::string::String,
+    /// Set in the namespace `switchboard.unacknowledged`. `user` is then the recipient, `key` is the
+    /// message's seq in decimal, and `data` is empty.
+    #[prost(message, optional, tag = "15")]
+    pub deadline: ::core::option::Option<MissedDeadline>,
+}
+/// A message that no device of its recipient has acknowledged within `ack_within_ms`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MissedDeadline {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub message_id: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "2")]
+    pub from: ::core::option::Option<DeviceRef>,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub note: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AckExpiredRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub namespace: ::prost::bytes::Bytes,
+    /// At most 1,000.
+    #[prost(string, repeated, tag = "2")]
+    pub receipts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AckExpiredResponse {}
+/// Generated client implementations.
+#[cfg(feature = "grpc")]
+pub mod expiry_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Keeps the expired values of a namespace as notices, until a worker acknowledges them. Every node
+    /// answers for all shards. The deadlines of messages are in the namespace `switchboard.unacknowledged`,
+    /// which needs no rule.
+    #[derive(Debug, Clone)]
+    pub struct ExpiryServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl ExpiryServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> ExpiryServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ExpiryServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ExpiryServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Sets or removes the rule of a namespace in all shards. After an error, repeat the call.
+        pub async fn keep(
+            &mut self,
+            request: impl tonic::IntoRequest<super::KeepExpiredRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::KeepExpiredResponse>,
+            tonic::Status,
+        > {
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ExpiryService/Keep";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
+        }
+        /// Returns the rules, each with the number of its notices.
+        pub async fn list_rules(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListExpiryRulesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListExpiryRulesResponse>,
+            tonic::Status,
+        > {
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ExpiryService/ListRules";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
+        }
+        /// Leases notices, the oldest of each shard first. An empty answer means that no shard has one to
+        /// give. FAILED_PRECONDITION: a shard lacks the rule. UNAVAILABLE: a shard has no leader, and the
+        /// others have no notice.
+        pub async fn take(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TakeExpiredRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TakeExpiredResponse>,
+            tonic::Status,
+        > {
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ExpiryService/Take";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
+        }
+        /// Deletes notices, also after their lease. An unknown or repeated receipt is ignored.
+        pub async fn ack(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AckExpiredRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AckExpiredResponse>,
+            tonic::Status,
+        > {
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ExpiryService/Ack";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "grpc")]
+pub mod expiry_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ExpiryServiceServer.
+    #[async_trait]
+    pub trait ExpiryService: std::marker::Send + std::marker::Sync + 'static {
+        /// Sets or removes the rule of a namespace in all shards. After an error, repeat the call.
+        async fn keep(
+            &self,
+            request: tonic::Request<super::KeepExpiredRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::KeepExpiredResponse>,
+            tonic::Status,
+        >;
+        /// Returns the rules, each with the number of its notices.
+        async fn list_rules(
+            &self,
+            request: tonic::Request<super::ListExpiryRulesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListExpiryRulesResponse>,
+            tonic::Status,
+        >;
+        /// Leases notices, the oldest of each shard first. An empty answer means that no shard has one to
+        /// give. FAILED_PRECONDITION: a shard lacks the rule. UNAVAILABLE: a shard has no leader, and the
+        /// others have no notice.
+        async fn take(
+            &self,
+            request: tonic::Request<super::TakeExpiredRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TakeExpiredResponse>,
+            tonic::Status,
+        >;
+        /// Deletes notices, also after their lease. An unknown or repeated receipt is ignored.
+        async fn ack(
+            &self,
+            request: tonic::Request<super::AckExpiredRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AckExpiredResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Keeps the expired values of a namespace as notices, until a worker acknowledges them. Every node
+    /// answers for all shards. The deadlines of messages are in the namespace `switchboard.unacknowledged`,
+    /// which needs no rule.
+    #[derive(Debug)]
+    pub struct ExpiryServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ExpiryServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for ExpiryServiceServer<T>
+    where
+        T: ExpiryService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/switchboard.v1.ExpiryService/Keep" => {
+                    #[allow(non_camel_case_types)]
+                    struct KeepSvc<T: ExpiryService>(pub Arc<T>);
+                    impl<
+                        T: ExpiryService,
+                    > tonic::server::UnaryService<super::KeepExpiredRequest>
+                    for KeepSvc<T> {
+                        type Response = super::KeepExpiredResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::KeepExpiredRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ExpiryService>::keep(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = KeepSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/switchboard.v1.ExpiryService/ListRules" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListRulesSvc<T: ExpiryService>(pub Arc<T>);
+                    impl<
+                        T: ExpiryService,
+                    > tonic::server::UnaryService<super::ListExpiryRulesRequest>
+                    for ListRulesSvc<T> {
+                        type Response = super::ListExpiryRulesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListExpiryRulesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ExpiryService>::list_rules(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListRulesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/switchboard.v1.ExpiryService/Take" => {
+                    #[allow(non_camel_case_types)]
+                    struct TakeSvc<T: ExpiryService>(pub Arc<T>);
+                    impl<
+                        T: ExpiryService,
+                    > tonic::server::UnaryService<super::TakeExpiredRequest>
+                    for TakeSvc<T> {
+                        type Response = super::TakeExpiredResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TakeExpiredRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ExpiryService>::take(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TakeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/switchboard.v1.ExpiryService/Ack" => {
+                    #[allow(non_camel_case_types)]
+                    struct AckSvc<T: ExpiryService>(pub Arc<T>);
+                    impl<
+                        T: ExpiryService,
+                    > tonic::server::UnaryService<super::AckExpiredRequest>
+                    for AckSvc<T> {
+                        type Response = super::AckExpiredResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AckExpiredRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ExpiryService>::ack(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AckSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ExpiryServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "switchboard.v1.ExpiryService";
+    impl<T> tonic::server::NamedService for ExpiryServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListEventsRequest {
     /// Between nodes: only what has changed since the response with this revision.
@@ -11037,1448 +13158,6 @@ pub mod user_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// The name of a value. Its shard is that of `user`, or without a user that of `key`.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ValueRef {
-    /// 0 to 8,192 bytes.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub key: ::prost::bytes::Bytes,
-    /// 0 to 64 bytes.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub namespace: ::prost::bytes::Bytes,
-    /// Empty: the value belongs to no user. Each user has keys of their own.
-    #[prost(bytes = "bytes", tag = "3")]
-    pub user: ::prost::bytes::Bytes,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct StoredValue {
-    /// Only in a scan and in a watch.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub key: ::prost::bytes::Bytes,
-    /// Up to 1.5 MiB. A hash or a set can grow to 8 MiB.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub data: ::prost::bytes::Bytes,
-    /// The length of the value, even if `data` is left out.
-    #[prost(uint32, tag = "3")]
-    pub size: u32,
-    /// Rises with each put and increment, also after a deletion. A touch keeps it.
-    #[prost(uint64, tag = "4")]
-    pub version: u64,
-    /// Unix milliseconds. 0: never.
-    #[prost(uint64, tag = "5")]
-    pub expires_at_ms: u64,
-    /// The time that is left. 0 if the value never expires, and in a watch.
-    #[prost(uint64, tag = "6")]
-    pub ttl_ms: u64,
-    #[prost(enumeration = "ValueKind", tag = "7")]
-    pub kind: i32,
-    /// The number of fields of a hash or a set. 0 in a scan and in a watch.
-    #[prost(uint32, tag = "8")]
-    pub fields: u32,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct GetValuesRequest {
-    #[prost(message, repeated, tag = "1")]
-    pub keys: ::prost::alloc::vec::Vec<ValueRef>,
-    #[prost(bool, tag = "2")]
-    pub without_data: bool,
-    /// If there are any, the data of a hash or a set has only the fields with these names.
-    #[prost(bytes = "bytes", repeated, tag = "3")]
-    pub field_names: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// Set, with one key: the caller will write it with `if_version`, and has had this many conflicts in a
-    /// row. While callers compete for a key, the leader answers them one by one, each after the write of the
-    /// one before. A read waits for at most a second.
-    #[prost(uint32, optional, tag = "4")]
-    pub update_conflicts: ::core::option::Option<u32>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct GetValuesResponse {
-    #[prost(message, repeated, tag = "1")]
-    pub results: ::prost::alloc::vec::Vec<get_values_response::Result>,
-}
-/// Nested message and enum types in `GetValuesResponse`.
-pub mod get_values_response {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-    pub struct Result {
-        /// TOO_LARGE: the response was full, so ask for this key again. The first key always fits.
-        #[prost(enumeration = "super::ItemStatus", tag = "1")]
-        pub status: i32,
-        /// Unset with OK: there is no such value.
-        #[prost(message, optional, tag = "2")]
-        pub value: ::core::option::Option<super::StoredValue>,
-    }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ValueWrite {
-    #[prost(message, optional, tag = "1")]
-    pub key: ::core::option::Option<ValueRef>,
-    #[prost(enumeration = "value_write::Operation", tag = "2")]
-    pub operation: i32,
-    #[prost(bytes = "bytes", tag = "3")]
-    pub data: ::prost::bytes::Bytes,
-    #[prost(sint64, tag = "4")]
-    pub by: i64,
-    /// The version that the value must have. 0: it must not exist.
-    #[prost(uint64, optional, tag = "8")]
-    pub if_version: ::core::option::Option<u64>,
-    #[prost(enumeration = "value_write::Condition", tag = "9")]
-    pub condition: i32,
-    /// Empty, or 16 bytes that make this write safe to send again: for 5 minutes, a repeat has no
-    /// effect and gets the first result. Each id takes about 140 bytes of the memory limit meanwhile.
-    #[prost(bytes = "bytes", tag = "10")]
-    pub request_id: ::prost::bytes::Bytes,
-    /// Once a write is answered, its id can serve another write with a higher number. That saves memory.
-    #[prost(uint64, tag = "11")]
-    pub request_sequence: u64,
-    /// What a PUT writes, or what a change of fields expects.
-    #[prost(enumeration = "ValueKind", tag = "12")]
-    pub kind: i32,
-    /// Unset: the value never expires.
-    #[prost(oneof = "value_write::Expiry", tags = "5, 6, 7")]
-    pub expiry: ::core::option::Option<value_write::Expiry>,
-}
-/// Nested message and enum types in `ValueWrite`.
-pub mod value_write {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
-    #[repr(i32)]
-    pub enum Operation {
-        Put = 0,
-        Delete = 1,
-        /// Changes only the expiry.
-        Touch = 2,
-        /// Adds `by` to a decimal number. A missing value counts as 0, and gets the expiry.
-        Increment = 3,
-        /// Removes the user's values in the namespace whose keys begin with `key`. Takes no condition.
-        DeleteAll = 4,
-        /// The next four change a hash or a set, and their `data` is a list of fields. A missing value is
-        /// created with the expiry, and a value without fields is deleted.
-        SetFields = 5,
-        /// Leaves the fields that exist as they are.
-        AddFields = 6,
-        RemoveFields = 7,
-        /// Adds the decimal number in the only field of `data` to that field of a hash.
-        IncrementField = 8,
-        /// Removes all values without a user from the namespace, in the shard of `key`. Takes no condition.
-        FlushShard = 9,
-        /// Like DELETE, but subscribers of the Redis protocol get no event.
-        DeleteRenamed = 10,
-    }
-    impl Operation {
-        /// String value of the enum field names used in the ProtoBuf definition.
-        ///
-        /// The values are not transformed in any way and thus are considered stable
-        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-        pub fn as_str_name(&self) -> &'static str {
-            match self {
-                Self::Put => "PUT",
-                Self::Delete => "DELETE",
-                Self::Touch => "TOUCH",
-                Self::Increment => "INCREMENT",
-                Self::DeleteAll => "DELETE_ALL",
-                Self::SetFields => "SET_FIELDS",
-                Self::AddFields => "ADD_FIELDS",
-                Self::RemoveFields => "REMOVE_FIELDS",
-                Self::IncrementField => "INCREMENT_FIELD",
-                Self::FlushShard => "FLUSH_SHARD",
-                Self::DeleteRenamed => "DELETE_RENAMED",
-            }
-        }
-        /// Creates an enum from field names used in the ProtoBuf definition.
-        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-            match value {
-                "PUT" => Some(Self::Put),
-                "DELETE" => Some(Self::Delete),
-                "TOUCH" => Some(Self::Touch),
-                "INCREMENT" => Some(Self::Increment),
-                "DELETE_ALL" => Some(Self::DeleteAll),
-                "SET_FIELDS" => Some(Self::SetFields),
-                "ADD_FIELDS" => Some(Self::AddFields),
-                "REMOVE_FIELDS" => Some(Self::RemoveFields),
-                "INCREMENT_FIELD" => Some(Self::IncrementField),
-                "FLUSH_SHARD" => Some(Self::FlushShard),
-                "DELETE_RENAMED" => Some(Self::DeleteRenamed),
-                _ => None,
-            }
-        }
-    }
-    /// All but ALWAYS require that the value exists.
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
-    #[repr(i32)]
-    pub enum Condition {
-        Always = 0,
-        Exists = 1,
-        Expires = 2,
-        NeverExpires = 3,
-        /// Its expiry is before the new one.
-        ExpiresEarlier = 4,
-        /// It has an expiry after the new one.
-        ExpiresLater = 5,
-        /// It has an expiry after the new one, or none.
-        LivesLonger = 6,
-        /// Its expiry is the new one.
-        ExpiresThen = 7,
-    }
-    impl Condition {
-        /// String value of the enum field names used in the ProtoBuf definition.
-        ///
-        /// The values are not transformed in any way and thus are considered stable
-        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-        pub fn as_str_name(&self) -> &'static str {
-            match self {
-                Self::Always => "ALWAYS",
-                Self::Exists => "EXISTS",
-                Self::Expires => "EXPIRES",
-                Self::NeverExpires => "NEVER_EXPIRES",
-                Self::ExpiresEarlier => "EXPIRES_EARLIER",
-                Self::ExpiresLater => "EXPIRES_LATER",
-                Self::LivesLonger => "LIVES_LONGER",
-                Self::ExpiresThen => "EXPIRES_THEN",
-            }
-        }
-        /// Creates an enum from field names used in the ProtoBuf definition.
-        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-            match value {
-                "ALWAYS" => Some(Self::Always),
-                "EXISTS" => Some(Self::Exists),
-                "EXPIRES" => Some(Self::Expires),
-                "NEVER_EXPIRES" => Some(Self::NeverExpires),
-                "EXPIRES_EARLIER" => Some(Self::ExpiresEarlier),
-                "EXPIRES_LATER" => Some(Self::ExpiresLater),
-                "LIVES_LONGER" => Some(Self::LivesLonger),
-                "EXPIRES_THEN" => Some(Self::ExpiresThen),
-                _ => None,
-            }
-        }
-    }
-    /// Unset: the value never expires.
-    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub enum Expiry {
-        /// At least 1.
-        #[prost(uint64, tag = "5")]
-        TtlMs(u64),
-        /// Unix milliseconds, at least 1. If the time has passed, the write deletes the value.
-        #[prost(uint64, tag = "6")]
-        ExpiresAtMs(u64),
-        #[prost(bool, tag = "7")]
-        KeepExpiry(bool),
-    }
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct WriteValuesRequest {
-    #[prost(message, repeated, tag = "1")]
-    pub writes: ::prost::alloc::vec::Vec<ValueWrite>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct WriteValuesResponse {
-    #[prost(message, repeated, tag = "1")]
-    pub results: ::prost::alloc::vec::Vec<write_values_response::Result>,
-    #[prost(message, repeated, tag = "2")]
-    pub faults: ::prost::alloc::vec::Vec<ItemFault>,
-}
-/// Nested message and enum types in `WriteValuesResponse`.
-pub mod write_values_response {
-    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-    pub struct Result {
-        /// OK: see `outcome`. OVERLOADED: no effect. UNAVAILABLE: the write may have taken effect.
-        #[prost(enumeration = "super::ItemStatus", tag = "1")]
-        pub status: i32,
-        #[prost(enumeration = "super::WriteOutcome", tag = "2")]
-        pub outcome: i32,
-        /// The version of the value afterwards, even if the write was refused. 0: there is no value.
-        #[prost(uint64, tag = "3")]
-        pub version: u64,
-        /// The sum of an increment, or the number of values or fields that were added or removed. After
-        /// FLUSH_SHARD: the number of shards that the cell of `key` has. With MEMORY_FULL: the limit
-        /// in bytes.
-        #[prost(sint64, tag = "4")]
-        pub number: i64,
-    }
-}
-/// It gets one result, with the version of all written values or with the first refusal.
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ApplyValuesRequest {
-    /// 1 to 1,024, with one key or one user, and 1.5 MiB of keys and data. Each sees those before it. Only
-    /// the first may have a request id, which stands for all. DELETE_ALL and FLUSH_SHARD are not allowed.
-    #[prost(message, repeated, tag = "1")]
-    pub writes: ::prost::alloc::vec::Vec<ValueWrite>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CountValuesRequest {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub namespace: ::prost::bytes::Bytes,
-    /// Empty: the values that belong to no user.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub user: ::prost::bytes::Bytes,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CountValuesResponse {
-    #[prost(uint64, tag = "1")]
-    pub count: u64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListNamespacesRequest {
-    /// Empty: the values that belong to no user.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub user: ::prost::bytes::Bytes,
-    /// From the previous page.
-    #[prost(bytes = "bytes", optional, tag = "2")]
-    pub after: ::core::option::Option<::prost::bytes::Bytes>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListNamespacesResponse {
-    /// At most 1,024.
-    #[prost(bytes = "bytes", repeated, tag = "1")]
-    pub namespaces: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// Unset: this is the last page.
-    #[prost(bytes = "bytes", optional, tag = "2")]
-    pub next_after: ::core::option::Option<::prost::bytes::Bytes>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ScanValuesRequest {
-    #[prost(message, optional, tag = "1")]
-    pub prefix: ::core::option::Option<ValueRef>,
-    /// From the previous page.
-    #[prost(bytes = "bytes", optional, tag = "2")]
-    pub after: ::core::option::Option<::prost::bytes::Bytes>,
-    /// 0 means 100. At most 1,024.
-    #[prost(uint32, tag = "3")]
-    pub limit: u32,
-    #[prost(bool, tag = "4")]
-    pub without_data: bool,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ScanValuesResponse {
-    /// Any page may have fewer than `limit`, or none.
-    #[prost(message, repeated, tag = "1")]
-    pub values: ::prost::alloc::vec::Vec<StoredValue>,
-    /// Unset: this is the last page.
-    #[prost(bytes = "bytes", optional, tag = "2")]
-    pub next_after: ::core::option::Option<::prost::bytes::Bytes>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct WatchValuesRequest {
-    #[prost(message, optional, tag = "1")]
-    pub prefix: ::core::option::Option<ValueRef>,
-    /// Set by nodes: only these shards, from the replicas of the called node.
-    #[prost(uint32, repeated, tag = "2")]
-    pub shards: ::prost::alloc::vec::Vec<u32>,
-    /// Set by nodes: instead of the prefix, the deleted and expired values that belong to no user. Renamed
-    /// and flushed ones are left out.
-    #[prost(bool, tag = "3")]
-    pub all_removals: bool,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct WatchValuesResponse {
-    #[prost(enumeration = "watch_values_response::Change", tag = "1")]
-    pub change: i32,
-    /// Without its data.
-    #[prost(message, optional, tag = "2")]
-    pub value: ::core::option::Option<StoredValue>,
-    /// Only with `all_removals`.
-    #[prost(bytes = "bytes", tag = "3")]
-    pub namespace: ::prost::bytes::Bytes,
-}
-/// Nested message and enum types in `WatchValuesResponse`.
-pub mod watch_values_response {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
-    #[repr(i32)]
-    pub enum Change {
-        Started = 0,
-        Written = 1,
-        Touched = 2,
-        Deleted = 3,
-        Expired = 4,
-    }
-    impl Change {
-        /// String value of the enum field names used in the ProtoBuf definition.
-        ///
-        /// The values are not transformed in any way and thus are considered stable
-        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-        pub fn as_str_name(&self) -> &'static str {
-            match self {
-                Self::Started => "STARTED",
-                Self::Written => "WRITTEN",
-                Self::Touched => "TOUCHED",
-                Self::Deleted => "DELETED",
-                Self::Expired => "EXPIRED",
-            }
-        }
-        /// Creates an enum from field names used in the ProtoBuf definition.
-        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-            match value {
-                "STARTED" => Some(Self::Started),
-                "WRITTEN" => Some(Self::Written),
-                "TOUCHED" => Some(Self::Touched),
-                "DELETED" => Some(Self::Deleted),
-                "EXPIRED" => Some(Self::Expired),
-                _ => None,
-            }
-        }
-    }
-}
-/// The data of a hash or a set is a list of fields in the order of their names: for each, the name and
-/// then the value, both after their length as a varint. In a set, the values are empty.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum ValueKind {
-    String = 0,
-    Hash = 1,
-    Set = 2,
-    /// Like a set, but each value is a score: a little-endian IEEE 754 number of 8 bytes, and not NaN.
-    /// What is said of the fields of a set holds for these too.
-    SortedSet = 3,
-}
-impl ValueKind {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::String => "STRING",
-            Self::Hash => "HASH",
-            Self::Set => "SET",
-            Self::SortedSet => "SORTED_SET",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "STRING" => Some(Self::String),
-            "HASH" => Some(Self::Hash),
-            "SET" => Some(Self::Set),
-            "SORTED_SET" => Some(Self::SortedSet),
-            _ => None,
-        }
-    }
-}
-/// Whether a write has taken effect, or why not.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum WriteOutcome {
-    /// The status of the item is not OK.
-    NoOutcome = 0,
-    Applied = 1,
-    /// There is no value to delete or to touch, or no field to add or to remove.
-    NotFound = 2,
-    ConditionFailed = 3,
-    NotAnInteger = 4,
-    /// The sum does not fit a signed number of 64 bits.
-    IntegerOverflow = 5,
-    /// The values of the shard have reached their memory limit.
-    MemoryFull = 6,
-    /// The user has 65,536 values in this namespace.
-    UserFull = 7,
-    /// The request id was used with a higher sequence number.
-    Superseded = 8,
-    /// The operation is for another kind of value.
-    WrongKind = 9,
-    /// The hash or the set would grow beyond 8 MiB.
-    TooManyFields = 10,
-}
-impl WriteOutcome {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::NoOutcome => "NO_OUTCOME",
-            Self::Applied => "APPLIED",
-            Self::NotFound => "NOT_FOUND",
-            Self::ConditionFailed => "CONDITION_FAILED",
-            Self::NotAnInteger => "NOT_AN_INTEGER",
-            Self::IntegerOverflow => "INTEGER_OVERFLOW",
-            Self::MemoryFull => "MEMORY_FULL",
-            Self::UserFull => "USER_FULL",
-            Self::Superseded => "SUPERSEDED",
-            Self::WrongKind => "WRONG_KIND",
-            Self::TooManyFields => "TOO_MANY_FIELDS",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "NO_OUTCOME" => Some(Self::NoOutcome),
-            "APPLIED" => Some(Self::Applied),
-            "NOT_FOUND" => Some(Self::NotFound),
-            "CONDITION_FAILED" => Some(Self::ConditionFailed),
-            "NOT_AN_INTEGER" => Some(Self::NotAnInteger),
-            "INTEGER_OVERFLOW" => Some(Self::IntegerOverflow),
-            "MEMORY_FULL" => Some(Self::MemoryFull),
-            "USER_FULL" => Some(Self::UserFull),
-            "SUPERSEDED" => Some(Self::Superseded),
-            "WRONG_KIND" => Some(Self::WrongKind),
-            "TOO_MANY_FIELDS" => Some(Self::TooManyFields),
-            _ => None,
-        }
-    }
-}
-/// Generated client implementations.
-#[cfg(feature = "grpc")]
-pub mod value_service_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// The key-value store. Every node answers for every key. While a shard elects a leader, the node
-    /// holds the request for up to 10 seconds.
-    #[derive(Debug, Clone)]
-    pub struct ValueServiceClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl ValueServiceClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
-    impl<T> ValueServiceClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> ValueServiceClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            ValueServiceClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Reads up to 1,024 values. A read sees every write that was answered before it.
-        pub async fn get(
-            &mut self,
-            request: impl tonic::IntoRequest<super::GetValuesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetValuesResponse>,
-            tonic::Status,
-        > {
-            use crate::rpc::client;
-            let path = "/switchboard.v1.ValueService/Get";
-            let request = request.into_request().map(client::OutgoingRequests::single);
-            client::decode(client::call(&mut self.inner, path, request).await)
-        }
-        /// Makes up to 1,024 writes, each atomic by itself. The writes to one key keep their order.
-        pub async fn write(
-            &mut self,
-            request: impl tonic::IntoRequest<super::WriteValuesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::WriteValuesResponse>,
-            tonic::Status,
-        > {
-            use crate::rpc::client;
-            let path = "/switchboard.v1.ValueService/Write";
-            let request = request.into_request().map(client::OutgoingRequests::single);
-            client::decode(client::call(&mut self.inner, path, request).await)
-        }
-        /// Returns a page of the values whose keys have a prefix, in byte order.
-        pub async fn scan(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ScanValuesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ScanValuesResponse>,
-            tonic::Status,
-        > {
-            use crate::rpc::client;
-            let path = "/switchboard.v1.ValueService/Scan";
-            let request = request.into_request().map(client::OutgoingRequests::single);
-            client::decode(client::call(&mut self.inner, path, request).await)
-        }
-        /// Sends STARTED, and then each change under a prefix. It never skips a change: it ends with
-        /// UNAVAILABLE instead. Then watch again, and scan after STARTED.
-        pub async fn watch(
-            &mut self,
-            request: impl tonic::IntoRequest<super::WatchValuesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::WatchValuesResponse>>,
-            tonic::Status,
-        > {
-            use crate::rpc::client;
-            let path = "/switchboard.v1.ValueService/Watch";
-            let request = request.into_request().map(client::OutgoingRequests::single);
-            client::open_stream(&mut self.inner, path, request).await
-        }
-    }
-}
-/// Generated server implementations.
-#[cfg(feature = "grpc")]
-pub mod value_service_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with ValueServiceServer.
-    #[async_trait]
-    pub trait ValueService: std::marker::Send + std::marker::Sync + 'static {
-        /// Reads up to 1,024 values. A read sees every write that was answered before it.
-        async fn get(
-            &self,
-            request: tonic::Request<super::GetValuesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::GetValuesResponse>,
-            tonic::Status,
-        >;
-        /// Makes up to 1,024 writes, each atomic by itself. The writes to one key keep their order.
-        async fn write(
-            &self,
-            request: tonic::Request<super::WriteValuesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::WriteValuesResponse>,
-            tonic::Status,
-        >;
-        /// Returns a page of the values whose keys have a prefix, in byte order.
-        async fn scan(
-            &self,
-            request: tonic::Request<super::ScanValuesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ScanValuesResponse>,
-            tonic::Status,
-        >;
-        /// Server streaming response type for the Watch method.
-        type WatchStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::WatchValuesResponse, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
-        /// Sends STARTED, and then each change under a prefix. It never skips a change: it ends with
-        /// UNAVAILABLE instead. Then watch again, and scan after STARTED.
-        async fn watch(
-            &self,
-            request: tonic::Request<super::WatchValuesRequest>,
-        ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
-    }
-    /// The key-value store. Every node answers for every key. While a shard elects a leader, the node
-    /// holds the request for up to 10 seconds.
-    #[derive(Debug)]
-    pub struct ValueServiceServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> ValueServiceServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for ValueServiceServer<T>
-    where
-        T: ValueService,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/switchboard.v1.ValueService/Get" => {
-                    #[allow(non_camel_case_types)]
-                    struct GetSvc<T: ValueService>(pub Arc<T>);
-                    impl<
-                        T: ValueService,
-                    > tonic::server::UnaryService<super::GetValuesRequest>
-                    for GetSvc<T> {
-                        type Response = super::GetValuesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::GetValuesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ValueService>::get(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = GetSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/switchboard.v1.ValueService/Write" => {
-                    #[allow(non_camel_case_types)]
-                    struct WriteSvc<T: ValueService>(pub Arc<T>);
-                    impl<
-                        T: ValueService,
-                    > tonic::server::UnaryService<super::WriteValuesRequest>
-                    for WriteSvc<T> {
-                        type Response = super::WriteValuesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::WriteValuesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ValueService>::write(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = WriteSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/switchboard.v1.ValueService/Scan" => {
-                    #[allow(non_camel_case_types)]
-                    struct ScanSvc<T: ValueService>(pub Arc<T>);
-                    impl<
-                        T: ValueService,
-                    > tonic::server::UnaryService<super::ScanValuesRequest>
-                    for ScanSvc<T> {
-                        type Response = super::ScanValuesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ScanValuesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ValueService>::scan(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ScanSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/switchboard.v1.ValueService/Watch" => {
-                    #[allow(non_camel_case_types)]
-                    struct WatchSvc<T: ValueService>(pub Arc<T>);
-                    impl<
-                        T: ValueService,
-                    > tonic::server::ServerStreamingService<super::WatchValuesRequest>
-                    for WatchSvc<T> {
-                        type Response = super::WatchValuesResponse;
-                        type ResponseStream = T::WatchStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::WatchValuesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ValueService>::watch(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = WatchSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.server_streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for ValueServiceServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "switchboard.v1.ValueService";
-    impl<T> tonic::server::NamedService for ValueServiceServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
-/// Generated client implementations.
-#[cfg(feature = "grpc")]
-pub mod value_collection_service_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Calls on several values at once.
-    #[derive(Debug, Clone)]
-    pub struct ValueCollectionServiceClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl ValueCollectionServiceClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
-    impl<T> ValueCollectionServiceClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> ValueCollectionServiceClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            ValueCollectionServiceClient::new(
-                InterceptedService::new(inner, interceptor),
-            )
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Makes all writes or none.
-        pub async fn apply(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ApplyValuesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::WriteValuesResponse>,
-            tonic::Status,
-        > {
-            use crate::rpc::client;
-            let path = "/switchboard.v1.ValueCollectionService/Apply";
-            let request = request.into_request().map(client::OutgoingRequests::single);
-            client::decode(client::call(&mut self.inner, path, request).await)
-        }
-        /// Counts the values of a namespace. An expired value counts for a second or two.
-        pub async fn count(
-            &mut self,
-            request: impl tonic::IntoRequest<super::CountValuesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CountValuesResponse>,
-            tonic::Status,
-        > {
-            use crate::rpc::client;
-            let path = "/switchboard.v1.ValueCollectionService/Count";
-            let request = request.into_request().map(client::OutgoingRequests::single);
-            client::decode(client::call(&mut self.inner, path, request).await)
-        }
-        /// Returns a page of the namespaces that have values, ordered by length and then by bytes.
-        pub async fn list_namespaces(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListNamespacesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListNamespacesResponse>,
-            tonic::Status,
-        > {
-            use crate::rpc::client;
-            let path = "/switchboard.v1.ValueCollectionService/ListNamespaces";
-            let request = request.into_request().map(client::OutgoingRequests::single);
-            client::decode(client::call(&mut self.inner, path, request).await)
-        }
-    }
-}
-/// Generated server implementations.
-#[cfg(feature = "grpc")]
-pub mod value_collection_service_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with ValueCollectionServiceServer.
-    #[async_trait]
-    pub trait ValueCollectionService: std::marker::Send + std::marker::Sync + 'static {
-        /// Makes all writes or none.
-        async fn apply(
-            &self,
-            request: tonic::Request<super::ApplyValuesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::WriteValuesResponse>,
-            tonic::Status,
-        >;
-        /// Counts the values of a namespace. An expired value counts for a second or two.
-        async fn count(
-            &self,
-            request: tonic::Request<super::CountValuesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CountValuesResponse>,
-            tonic::Status,
-        >;
-        /// Returns a page of the namespaces that have values, ordered by length and then by bytes.
-        async fn list_namespaces(
-            &self,
-            request: tonic::Request<super::ListNamespacesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListNamespacesResponse>,
-            tonic::Status,
-        >;
-    }
-    /// Calls on several values at once.
-    #[derive(Debug)]
-    pub struct ValueCollectionServiceServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> ValueCollectionServiceServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>>
-    for ValueCollectionServiceServer<T>
-    where
-        T: ValueCollectionService,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/switchboard.v1.ValueCollectionService/Apply" => {
-                    #[allow(non_camel_case_types)]
-                    struct ApplySvc<T: ValueCollectionService>(pub Arc<T>);
-                    impl<
-                        T: ValueCollectionService,
-                    > tonic::server::UnaryService<super::ApplyValuesRequest>
-                    for ApplySvc<T> {
-                        type Response = super::WriteValuesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ApplyValuesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ValueCollectionService>::apply(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ApplySvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/switchboard.v1.ValueCollectionService/Count" => {
-                    #[allow(non_camel_case_types)]
-                    struct CountSvc<T: ValueCollectionService>(pub Arc<T>);
-                    impl<
-                        T: ValueCollectionService,
-                    > tonic::server::UnaryService<super::CountValuesRequest>
-                    for CountSvc<T> {
-                        type Response = super::CountValuesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CountValuesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ValueCollectionService>::count(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CountSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/switchboard.v1.ValueCollectionService/ListNamespaces" => {
-                    #[allow(non_camel_case_types)]
-                    struct ListNamespacesSvc<T: ValueCollectionService>(pub Arc<T>);
-                    impl<
-                        T: ValueCollectionService,
-                    > tonic::server::UnaryService<super::ListNamespacesRequest>
-                    for ListNamespacesSvc<T> {
-                        type Response = super::ListNamespacesResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ListNamespacesRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as ValueCollectionService>::list_namespaces(
-                                        &inner,
-                                        request,
-                                    )
-                                    .await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ListNamespacesSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for ValueCollectionServiceServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "switchboard.v1.ValueCollectionService";
-    impl<T> tonic::server::NamedService for ValueCollectionServiceServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IdentifyRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -12648,7 +13327,7 @@ pub struct ForwardedCall {
     pub waited_ms: u32,
     #[prost(
         oneof = "forwarded_call::Call",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40, 41, 42, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 103, 104, 110"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40, 41, 42, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 103, 104, 110, 120, 121, 122, 123"
     )]
     pub call: ::core::option::Option<forwarded_call::Call>,
 }
@@ -12776,6 +13455,15 @@ pub mod forwarded_call {
         ChangeCells(super::ChangeCellsRequest),
         #[prost(message, tag = "110")]
         Load(super::GetLoadRequest),
+        /// These four are sent from format 11 on.
+        #[prost(message, tag = "120")]
+        KeepShardExpired(super::KeepShardExpiredRequest),
+        #[prost(message, tag = "121")]
+        ListShardRules(super::ListShardRulesRequest),
+        #[prost(message, tag = "122")]
+        LeaseExpired(super::LeaseExpiredRequest),
+        #[prost(message, tag = "123")]
+        AckExpired(super::AckExpiredRequest),
     }
 }
 /// Sent to the leader of a group.
@@ -12849,6 +13537,101 @@ pub mod scan_shard_response {
         /// The mean of the time that these have left.
         #[prost(uint64, tag = "3")]
         pub mean_ttl_ms: u64,
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeepShardExpiredRequest {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    /// The number of shards that the caller knows.
+    #[prost(uint32, tag = "2")]
+    pub shard_count: u32,
+    #[prost(message, optional, tag = "3")]
+    pub rule: ::core::option::Option<KeepExpiredRequest>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListShardRulesRequest {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    /// The number of shards that the caller knows.
+    #[prost(uint32, tag = "2")]
+    pub shard_count: u32,
+}
+/// Leases the notices of some shards, in the order of these shards. It never waits for a notice.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaseExpiredRequest {
+    #[prost(uint32, repeated, tag = "1")]
+    pub shards: ::prost::alloc::vec::Vec<u32>,
+    /// The number of shards that the caller knows.
+    #[prost(uint32, tag = "2")]
+    pub shard_count: u32,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub namespace: ::prost::bytes::Bytes,
+    /// 0: lease nothing, and only report the state of each shard.
+    #[prost(uint32, tag = "4")]
+    pub max: u32,
+    #[prost(uint64, tag = "5")]
+    pub lease_ms: u64,
+    /// The size of the notices that the caller has got from other shards. With 0, a notice of any size fits.
+    #[prost(uint32, tag = "6")]
+    pub taken_bytes: u32,
+    /// The caller will ask again, so values that have only just expired can wait for a common tick.
+    #[prost(bool, tag = "7")]
+    pub is_waiting: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LeaseExpiredResponse {
+    /// With a `max` of 0, one for each shard of the request.
+    #[prost(enumeration = "lease_expired_response::ShardState", repeated, tag = "1")]
+    pub states: ::prost::alloc::vec::Vec<i32>,
+    #[prost(message, repeated, tag = "2")]
+    pub expired: ::prost::alloc::vec::Vec<ExpiredValue>,
+}
+/// Nested message and enum types in `LeaseExpiredResponse`.
+pub mod lease_expired_response {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum ShardState {
+        /// No leader has answered for the shard.
+        ShardSilent = 0,
+        ShardLacksRule = 1,
+        ShardEmpty = 2,
+        /// The shard has a notice without a lease.
+        ShardReady = 3,
+    }
+    impl ShardState {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::ShardSilent => "SHARD_SILENT",
+                Self::ShardLacksRule => "SHARD_LACKS_RULE",
+                Self::ShardEmpty => "SHARD_EMPTY",
+                Self::ShardReady => "SHARD_READY",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "SHARD_SILENT" => Some(Self::ShardSilent),
+                "SHARD_LACKS_RULE" => Some(Self::ShardLacksRule),
+                "SHARD_EMPTY" => Some(Self::ShardEmpty),
+                "SHARD_READY" => Some(Self::ShardReady),
+                _ => None,
+            }
+        }
     }
 }
 /// News for the Redis port of a node. A node of another cell passes it on within that cell.
@@ -13410,7 +14193,7 @@ pub mod peer_answer {
 pub struct ForwardedAnswer {
     #[prost(
         oneof = "forwarded_answer::Answer",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40, 41, 42, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 103, 104, 110"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40, 41, 42, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93, 94, 95, 96, 97, 98, 99, 100, 101, 102, 103, 104, 110, 120, 121, 122, 123"
     )]
     pub answer: ::core::option::Option<forwarded_answer::Answer>,
 }
@@ -13537,6 +14320,14 @@ pub mod forwarded_answer {
         ChangeCells(super::ChangeCellsResponse),
         #[prost(message, tag = "110")]
         Load(super::LoadReport),
+        #[prost(message, tag = "120")]
+        KeepShardExpired(super::KeepExpiredResponse),
+        #[prost(message, tag = "121")]
+        ListShardRules(super::ListExpiryRulesResponse),
+        #[prost(message, tag = "122")]
+        LeaseExpired(super::LeaseExpiredResponse),
+        #[prost(message, tag = "123")]
+        AckExpired(super::AckExpiredResponse),
     }
 }
 /// A gRPC status.
@@ -14915,6 +15706,9 @@ pub mod route_response {
         /// With OVERLOADED: the store's memory is full.
         #[prost(bool, tag = "5")]
         pub is_memory_full: bool,
+        /// With OK: when the message expires, Unix milliseconds. 0 from release 0.8.0.
+        #[prost(uint64, tag = "6")]
+        pub expires_at_ms: u64,
     }
 }
 /// Generated client implementations.
@@ -17080,6 +17874,23 @@ pub mod methods {
         CellPeerService {
             Call(Single v1::CellPeerMessage) -> Single v1::CellPeerMessage;
         }
+        ValueService {
+            Get(Single v1::GetValuesRequest) -> Single v1::GetValuesResponse;
+            Write(Single v1::WriteValuesRequest) -> Single v1::WriteValuesResponse;
+            Scan(Single v1::ScanValuesRequest) -> Single v1::ScanValuesResponse;
+            Watch(Single v1::WatchValuesRequest) -> Streamed v1::WatchValuesResponse;
+        }
+        ValueCollectionService {
+            Apply(Single v1::ApplyValuesRequest) -> Single v1::WriteValuesResponse;
+            Count(Single v1::CountValuesRequest) -> Single v1::CountValuesResponse;
+            ListNamespaces(Single v1::ListNamespacesRequest) -> Single v1::ListNamespacesResponse;
+        }
+        ExpiryService {
+            Keep(Single v1::KeepExpiredRequest) -> Single v1::KeepExpiredResponse;
+            ListRules(Single v1::ListExpiryRulesRequest) -> Single v1::ListExpiryRulesResponse;
+            Take(Single v1::TakeExpiredRequest) -> Single v1::TakeExpiredResponse;
+            Ack(Single v1::AckExpiredRequest) -> Single v1::AckExpiredResponse;
+        }
         HistoryService {
             ListEvents(Single v1::ListEventsRequest) -> Single v1::ListEventsResponse;
             RecordBackup(Single v1::RecordBackupRequest) -> Single v1::RecordBackupResponse;
@@ -17106,17 +17917,6 @@ pub mod methods {
         UserService {
             Revoke(Single v1::RevokeRequest) -> Single v1::RevokeResponse;
             Erase(Single v1::EraseRequest) -> Single v1::EraseResponse;
-        }
-        ValueService {
-            Get(Single v1::GetValuesRequest) -> Single v1::GetValuesResponse;
-            Write(Single v1::WriteValuesRequest) -> Single v1::WriteValuesResponse;
-            Scan(Single v1::ScanValuesRequest) -> Single v1::ScanValuesResponse;
-            Watch(Single v1::WatchValuesRequest) -> Streamed v1::WatchValuesResponse;
-        }
-        ValueCollectionService {
-            Apply(Single v1::ApplyValuesRequest) -> Single v1::WriteValuesResponse;
-            Count(Single v1::CountValuesRequest) -> Single v1::CountValuesResponse;
-            ListNamespaces(Single v1::ListNamespacesRequest) -> Single v1::ListNamespacesResponse;
         }
         PeerService {
             Identify(Single v1::IdentifyRequest) -> Single v1::IdentifyResponse;
@@ -17154,6 +17954,8 @@ pub mod methods {
         v1::AbortMoveRequest,
         v1::AbortMoveResponse,
         v1::AbortSplitRequest,
+        v1::AckExpiredRequest,
+        v1::AckExpiredResponse,
         v1::AckRequest,
         v1::AckResponse,
         v1::AddNodeRequest,
@@ -17221,12 +18023,16 @@ pub mod methods {
         v1::JoinResponse,
         v1::KeepAliveRequest,
         v1::KeepAliveResponse,
+        v1::KeepExpiredRequest,
+        v1::KeepExpiredResponse,
         v1::ListApiKeysRequest,
         v1::ListApiKeysResponse,
         v1::ListCellsRequest,
         v1::ListCellsResponse,
         v1::ListEventsRequest,
         v1::ListEventsResponse,
+        v1::ListExpiryRulesRequest,
+        v1::ListExpiryRulesResponse,
         v1::ListMovesRequest,
         v1::ListMovesResponse,
         v1::ListNamespacesRequest,
@@ -17291,6 +18097,8 @@ pub mod methods {
         v1::StatusResponse,
         v1::SubmitReportRequest,
         v1::SubmitReportResponse,
+        v1::TakeExpiredRequest,
+        v1::TakeExpiredResponse,
         v1::TransferLeaderRequest,
         v1::TransferLeaderResponse,
         v1::UnregisterRequest,
@@ -17375,5 +18183,9 @@ pub mod methods {
         CancelClaim(v1::CancelClaimRequest) -> v1::CancelClaimResponse;
         ChangeCells(v1::ChangeCellsRequest) -> v1::ChangeCellsResponse;
         Load(v1::GetLoadRequest) -> v1::LoadReport;
+        KeepShardExpired(v1::KeepShardExpiredRequest) -> v1::KeepExpiredResponse;
+        ListShardRules(v1::ListShardRulesRequest) -> v1::ListExpiryRulesResponse;
+        LeaseExpired(v1::LeaseExpiredRequest) -> v1::LeaseExpiredResponse;
+        AckExpired(v1::AckExpiredRequest) -> v1::AckExpiredResponse;
     }
 }

@@ -12,6 +12,7 @@ use switchboard_engine::AsyncValues;
 use super::Client;
 use crate::{
     error::{self, Error, NO_ANSWER},
+    expiries,
     retries::RetryPolicy::WhenSlow,
     value_backend::scan_page,
     watch::ValueWatch,
@@ -118,5 +119,34 @@ impl Client {
     #[must_use]
     pub fn watch_values(&self, prefix: ValueRef) -> ValueWatch {
         ValueWatch::new(self.core.clone(), prefix)
+    }
+}
+
+/// Kept expiries in the messages of the protocol; see `ExpiryService`. [`Self::values`] has the same
+/// calls in the types of the engine.
+impl Client {
+    /// Sets or removes the rule of a namespace in all shards. After an error, repeat the call.
+    pub async fn keep_expired(&self, rule: v1::KeepExpiredRequest) -> Result<(), Error> {
+        expiries::keep(&self.core, rule).await
+    }
+
+    /// Returns the rules, each with the number of its notices.
+    pub async fn list_expiry_rules(
+        &self,
+    ) -> Result<Vec<v1::list_expiry_rules_response::Rule>, Error> {
+        expiries::list_rules(&self.core).await
+    }
+
+    /// Leases notices. The wait does not count against the client's deadline.
+    pub async fn take_expired(
+        &self,
+        request: v1::TakeExpiredRequest,
+    ) -> Result<Vec<v1::ExpiredValue>, Error> {
+        expiries::take(&self.core, request).await
+    }
+
+    /// Deletes up to 1,000 notices.
+    pub async fn ack_expired(&self, request: v1::AckExpiredRequest) -> Result<(), Error> {
+        expiries::ack(&self.core, request).await
     }
 }

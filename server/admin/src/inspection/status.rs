@@ -22,8 +22,8 @@ use switchboard_engine::internal::{
     ApiKeyId, ApiKeyInfo, NodeInfo, NodeState, ShardRange, StateMemory,
 };
 use switchboard_node::{
-    ClusterHistory, EventKind, Forwarder, Leaders, NodeHealth, NodeValues, PeerNodes, Replicas,
-    StoreNode, describe_alarm, has_refused_api_key, hex, node_infos,
+    ClusterHistory, EventKind, Forwarder, Leaders, NodeExpiries, NodeHealth, NodeValues, PeerNodes,
+    Replicas, StoreNode, describe_alarm, has_refused_api_key, hex, node_infos,
 };
 use switchboard_raft::{CatchUpPhase, CatchUpProgress, NodeId};
 use switchboard_service::{CertificateDates, explain_nearest_expiry, unix_seconds};
@@ -47,6 +47,7 @@ pub struct NodeStatuses {
     leaders: Arc<Leaders>,
     forwarder: Arc<Forwarder>,
     values: Arc<NodeValues>,
+    expiries: Arc<NodeExpiries>,
     health: Arc<NodeHealth>,
     history: Arc<ClusterHistory>,
     redis_certificate: OnceLock<CertificateSource>,
@@ -75,6 +76,7 @@ impl NodeStatuses {
             leaders: node.leaders.clone(),
             forwarder: node.forwarder.clone(),
             values: node.values.clone(),
+            expiries: node.expiries.clone(),
             health: node.health.clone(),
             history: node.history.clone(),
             redis_certificate: OnceLock::new(),
@@ -236,6 +238,7 @@ impl NodeStatuses {
             .extend(explain_snapshot_problems(&self.replicas).map(|text| (alarm::SNAPSHOT, text)));
         alarms.extend(self.replicas.explain_idle_cell().map(|text| (alarm::CELL, text)));
         alarms.extend(self.list_memory_alarms());
+        alarms.extend(self.expiries.explain_backlogs().map(|text| (alarm::NOTICES, text)));
         let panics = self.replicas.raft().options().tasks.explain_panics();
         alarms.extend(panics.map(|text| (alarm::TASK_FAILED, text)));
         alarms.extend(self.health.ports.explain_full().map(|text| (alarm::CONNECTIONS, text)));
@@ -310,6 +313,7 @@ impl NodeStatuses {
             alarm::CLIENT_MEMORY => self.values.client_budget().pressure().has_refused_lately(),
             alarm::FIRST_API_KEYS => has_refused_api_key(&self.replicas),
             alarm::MEMORY => self.values.refuses_for_memory(),
+            alarm::NOTICES => self.expiries.refuses_values(),
             _ => alarm::effect_of(name) == AlarmEffect::Refusal,
         }
     }

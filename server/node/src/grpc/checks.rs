@@ -2,7 +2,7 @@
 
 use prost::Message;
 use switchboard_api::{
-    v1,
+    DEADLINE_NAMESPACE, v1,
     validate::{self, ValidationError},
 };
 use switchboard_service::{CertificateRole, grpc::Caller};
@@ -47,6 +47,17 @@ pub(super) fn check_namespace(caller: &Caller, namespace: &[u8]) -> Result<(), S
         "a value outside `switchboard.`"
     };
     check_operator_if(!may_use_namespace(caller, namespace), caller, call)
+}
+
+/// Notices need the role of their values. Those of deadlines need the role that stores messages.
+pub(super) fn check_notices(caller: &Caller, namespace: &[u8]) -> Result<(), Status> {
+    if namespace == DEADLINE_NAMESPACE {
+        let roles = [CertificateRole::Chat, CertificateRole::Operator];
+        return caller.check_roles(&roles, "the deadline of a message");
+    }
+    let roles = [CertificateRole::Application, CertificateRole::Operator];
+    caller.check_roles(&roles, "an expired value")?;
+    check_namespace(caller, namespace)
 }
 
 pub(super) fn check_namespaces<'a>(

@@ -5,7 +5,7 @@ use switchboard_service::grpc::Caller;
 
 use super::{
     checks::{
-        check_batch, check_names, check_namespace, check_namespaces, check_watch,
+        check_batch, check_names, check_namespace, check_namespaces, check_notices, check_watch,
         may_use_namespace, valid,
     },
     peer_calls::{self, check_peer},
@@ -16,6 +16,7 @@ use crate::{
         holding::Destination::{ShardLeader, UserLeader},
         holding::Reach::{AllCells, ThisCell, ThisNode},
     },
+    history::{EventKind, record_call},
     load::{CallTimer, request::RequestTarget},
     rpc_table,
     store_node::StoreNode,
@@ -103,6 +104,35 @@ rpc_table! {
         },
     }
 
+    // Kept expiries.
+    ExpiryService::Keep for [Application, Operator] {
+        check: check_notices(&caller, &request.namespace),
+        serve: {
+            let removal = EventKind::Flush.event("stop keeping the expired values of a namespace");
+            let event = request.off.then_some(removal);
+            record_call(&store.history, &caller, event, store.expiries.keep(request)).await?;
+            Ok(v1::KeepExpiredResponse {})
+        },
+    }
+    ExpiryService::ListRules for [Application, Operator] {
+        serve: {
+            let mut response = store.expiries.list_rules().await?;
+            response.rules.retain(|rule| may_use_namespace(&caller, &rule.namespace));
+            Ok(response)
+        },
+    }
+    ExpiryService::Take for [Chat, Application, Operator] {
+        check: check_notices(&caller, &request.namespace),
+        serve: store.expiries.take(request, Some(&caller)).await,
+    }
+    ExpiryService::Ack for [Chat, Application, Operator] {
+        check: check_notices(&caller, &request.namespace),
+        serve: store.expiries.ack(request).await.map(|()| v1::AckExpiredResponse {}),
+        forward: AckExpired,
+        from_cell: store.expiries.acks.answer(request, ThisCell).await,
+        answer: store.expiries.acks.answer(request, ThisNode).await,
+    }
+
     // The calls of other nodes.
     CellPeerService::Call for [Node] {
         serve: peer_calls::answer_cell(store, request).await,
@@ -127,6 +157,12 @@ rpc_table! {
             => values::answer_shard_scan(&store.values, request).await,
         WriteBatches to UserLeader(route_batches(store, &request))
             => values::answer_batches(&store.values, request).await,
+        KeepShardExpired to ShardLeader(request.shard)
+            => store.expiries.rules.keep_here(request).await,
+        ListShardRules to ShardLeader(request.shard)
+            => store.expiries.rules.list_here(request).await,
+        LeaseExpired => store.expiries.leases.answer(request, ThisNode).await;
+            from_cell: store.expiries.leases.answer(request, ThisCell).await,
         TellClients => Ok(store.client_news.answer(&request).await);
             from_cell: Ok(store.client_news.tell_cell(&request).await),
         TellBatch => store.client_news.answer_batch(request).await;

@@ -105,7 +105,9 @@ pub fn serve_writes(
 }
 
 fn count_refused_writes(values: &NodeValues, replies: &[ValueResult<ValueReply>]) {
-    let is_taken = |reply: &&ValueReply| reply.outcome != ValueOutcome::MemoryFull;
+    let is_taken = |reply: &&ValueReply| {
+        !matches!(reply.outcome, ValueOutcome::MemoryFull | ValueOutcome::TooManyExpired)
+    };
     let taken = replies.iter().flatten().filter(is_taken).count();
     values.traffic().count_refusals(replies.len() - taken);
 }

@@ -46,6 +46,16 @@ impl ValueMemory {
         })
     }
 
+    pub(super) fn has_too_many_notices(&self, key: &ValueKey) -> bool {
+        let Some(group) = self.replicas.shard_for(self.replicas.route_value(key)) else {
+            return false;
+        };
+        let (_, namespace, _) = key.parts();
+        let bytes_max = || self.replicas.memory_shares().value_bytes_max(group.id());
+        group.shard().has_expiry_rules()
+            && group.shard().has_too_many_notices(namespace, bytes_max())
+    }
+
     /// Returns a function that sets the memory limit in the writes of a command.
     pub(super) fn limiter(&self) -> impl Fn(&mut Command) {
         let shares = self.replicas.memory_shares();

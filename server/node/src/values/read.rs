@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::future::join_all;
-use switchboard_engine::{Value, ValueInfo, ValueKind, internal::ValueKey};
+use switchboard_engine::{FetchError, Value, ValueInfo, ValueKind, internal::ValueKey};
 use switchboard_raft::{Consistency, Group, NodeId};
 use switchboard_service::{budget::reserve_reply, grpc::Patience};
 
@@ -260,12 +260,14 @@ pub(super) async fn load(group: &Group, info: ValueInfo) -> ValueResult<Option<V
         Err(info) => info,
     };
     let read = group.shard().load_value_for_client(info).await;
-    read.map_err(|error| {
-        tracing::error!(%error, "cannot read a value from the disk");
-        if group.may_get_stand_in() {
-            ValueCallError::NoLeader
-        } else {
-            ValueCallError::Unreadable(Arc::new(error))
-        }
-    })
+    read.map_err(|error| explain_failed_read(group, error))
+}
+
+pub(crate) fn explain_failed_read(group: &Group, error: FetchError) -> ValueCallError {
+    tracing::error!(%error, "cannot read a value from the disk");
+    if group.may_get_stand_in() {
+        ValueCallError::NoLeader
+    } else {
+        ValueCallError::Unreadable(Arc::new(error))
+    }
 }

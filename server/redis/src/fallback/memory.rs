@@ -14,7 +14,7 @@ use crate::{
     keyspace::{measure_value, name_key},
     limits::{RESP_KEYS_PER_READ_MAX, RESP_REQUEST_BYTES_MAX},
     replies::parse_number,
-    results::{MEMORY_FULL, RespResult, check_value_len},
+    results::{MEMORY_FULL, RespResult, TOO_MANY_EXPIRED, check_value_len},
     step::{RespStep, call::CallTarget},
 };
 
@@ -37,6 +37,7 @@ struct KeyEstimate {
 
 pub(super) async fn check_room(values: &NodeValues, step: &RespStep) -> RespResult<()> {
     let (keys, estimates): (Vec<_>, Vec<_>) = estimate_keys(step).into_iter().unzip();
+    check_notices(values, &keys, &estimates).await?;
     let mut growth =
         Vec::from_iter(keys.iter().zip(&estimates).map(|(key, it)| it.growth(key, None)));
     if values.has_memory_for(keys.iter().zip(growth.iter().copied())) {
@@ -60,6 +61,26 @@ pub(super) async fn check_room(values: &NodeValues, step: &RespStep) -> RespResu
     }
     values.count_memory_refusals(1);
     Err(MEMORY_FULL)
+}
+
+/// Refuses a step that would create a value where too many expired ones wait.
+async fn check_notices(
+    values: &NodeValues,
+    keys: &[ValueKey],
+    estimates: &[KeyEstimate],
+) -> RespResult<()> {
+    let mut stored_keys = Vec::new();
+    for (key, estimate) in keys.iter().zip(estimates) {
+        if estimate.kind.is_some() && values.has_too_many_notices(key) {
+            stored_keys.push(key.clone());
+        }
+    }
+    for chunk in stored_keys.chunks(RESP_KEYS_PER_READ_MAX) {
+        for old in values.get_values(chunk, &DataSelection::Nothing).await {
+            old?.ok_or(TOO_MANY_EXPIRED)?;
+        }
+    }
+    Ok(())
 }
 
 impl KeyEstimate {

@@ -28,6 +28,7 @@ async fn run_suite(handles: Handles) {
     calls::check_pages(&within("pages")).await;
     calls::check_ranges(&within("ranges")).await;
     calls::check_json(&within("json")).await;
+    calls::check_kept_expiries(&within("expiries")).await;
     meeting_calls::check_many_updates_of_one_key(&within("updates")).await;
     meeting_calls::check_fair_updates(&within("fairness")).await;
     meeting_calls::check_scan_beside_batches(&within("scans")).await;

@@ -171,7 +171,7 @@ async fn a_wait_ends_when_its_client_hangs_up_or_its_node_stops() {
 
     let waiting = begin_take(&shop).await;
     assert!(take(&shop, json!({ "namespace": "carts", "wait_ms": 50 })).await.is_empty());
-    let (answer, ()) = tokio::join!(read_answer(waiting), store.server.shutdown());
+    let (answer, _) = tokio::join!(read_answer(waiting), store.server.shutdown());
     assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");
 }
 

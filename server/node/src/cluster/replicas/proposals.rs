@@ -181,7 +181,7 @@ fn has_served_format(replicas: &Replicas, group: &Group) -> bool {
 
 /// Queues the cluster's format if a shard lacks it, so that it applies to the commands that follow.
 /// Without this, a shard would keep its old format for up to a second after `cluster upgrade`.
-fn raise_format_first(replicas: &Replicas, group: &Group) -> Result<(), Overloaded> {
+pub(crate) fn raise_format_first(replicas: &Replicas, group: &Group) -> Result<(), Overloaded> {
     let format = replicas.active_format();
     if group.shard().format() < format {
         // Proposals are appended in order, so there is no need to wait for the reply.

@@ -7,7 +7,7 @@ use std::{
 
 use futures::future::try_join_all;
 use serde_json::json;
-use switchboard_replicated::{Batch, Expiry, UpdateExpiry, Value, ValueError};
+use switchboard_replicated::{Batch, Expiry, TakeOptions, UpdateExpiry, Value, ValueError};
 
 use super::Handles;
 use crate::copies::{HOUR, read};
@@ -144,4 +144,29 @@ pub(super) async fn check_json([writer, reader, _]: &Handles) {
         assert!(matches!(refused, Err(ValueError::NotEncodable { .. })), "{refused:?}");
     }
     assert_eq!(reader.get_json("k").await.unwrap(), Some(deepest));
+}
+
+pub(super) async fn check_kept_expiries([writer, worker, other_worker]: &Handles) {
+    let instant = Duration::from_millis(1);
+    let missing = worker.take_expired(TakeOptions::new()).await;
+    assert!(matches!(missing, Err(ValueError::NotKeepingExpired { .. })), "{missing:?}");
+    writer.keep_expired(HOUR).await.unwrap();
+    writer.put("bought", "1", HOUR).await.unwrap();
+    writer.delete("bought").await.unwrap();
+    let version = writer.of_user("ann").put("cart", "2", instant).await.unwrap();
+
+    let patient = TakeOptions::new().wait(Duration::from_mins(1));
+    let first = worker.take_expired(patient.lease(instant)).await.unwrap();
+    let again = other_worker.take_expired(patient.lease(HOUR)).await.unwrap();
+    for expired in [&first, &again] {
+        let [cart] = &expired[..] else { panic!("{expired:?}") };
+        assert_eq!((cart.user(), cart.key()), (Some(&b"ann"[..]), &b"cart"[..]));
+        assert_eq!((&**cart.value(), cart.version()), (&b"2"[..], version));
+    }
+    writer.ack_expired(&first).await.unwrap();
+    assert!(worker.take_expired(patient.wait(Duration::ZERO)).await.unwrap().is_empty());
+
+    writer.discard_expired().await.unwrap();
+    let missing = worker.take_expired(patient).await;
+    assert!(matches!(missing, Err(ValueError::NotKeepingExpired { .. })), "{missing:?}");
 }
