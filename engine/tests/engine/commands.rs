@@ -6,12 +6,13 @@ use switchboard_engine::internal::CorrectDate;
 use switchboard_engine::{
     DeviceId, MessageKind, Rules,
     internal::{
-        Ack, AddApiKey, BeginMoves, Claim, ClaimKey, ClaimWithToken, Command, EndIncarnation,
-        EndMove, Enqueue, EnqueueForDevices, EntryBuilder, EntryReader, Erase, ForgetPushToken,
-        GatewayKind, HandOverCommand, Init, InitCluster, MoveEnd, MoveStep, NodeState, NoteMove,
-        PlacementIntent, PublishKeys, Purge, RaiseFormat, ReadmitNode, RegisterGateway, Release,
-        RemoveApiKey, ReplicaMove, Revoke, SetDeviceList, SetNode, SetNodeState, SetPlacement,
-        ShardRange, SplitCommand, Sweep, Unregister,
+        AccessPolicy, Ack, AddApiKey, BeginMoves, Claim, ClaimKey, ClaimWithToken, Command,
+        EndIncarnation, EndMove, Enqueue, EnqueueForDevices, EnqueueWithDeadline, EntryBuilder,
+        EntryReader, Erase, ForgetPushToken, GatewayKind, HandOverCommand, Init, InitCluster,
+        MessageDeadline, MoveEnd, MoveStep, NodeState, NoteMove, PlacementIntent, PublishKeys,
+        Purge, RaiseFormat, ReadmitNode, RegisterGateway, Release, RemoveApiKey, ReplicaMove,
+        Revoke, SetDeviceList, SetNode, SetNodeState, SetPlacement, ShardRange, SplitCommand,
+        Sweep, Unregister,
     },
 };
 
@@ -86,6 +87,22 @@ fn any_command() -> impl Strategy<Value = Command> {
             }
         ),
         any_enqueue().prop_map(Command::Enqueue),
+        (1_u64.., any_bytes(1_024), any::<(u64, bool, Option<u64>)>(), any_enqueue()).prop_map(
+            |(
+                ack_within_ms,
+                note,
+                (memory_bytes_max, has_policy, device_list_version),
+                enqueue,
+            )| {
+                Command::EnqueueWithDeadline(EnqueueWithDeadline {
+                    deadline: Box::new(MessageDeadline { ack_within_ms, note }),
+                    memory_bytes_max,
+                    default_policy: has_policy.then_some(AccessPolicy::AllowedOnly),
+                    device_list_version,
+                    enqueue: Enqueue { kind: MessageKind::Content, ..enqueue },
+                })
+            }
+        ),
         (any_device(), any::<u64>(), any::<u64>(), proptest::collection::vec(any::<u64>(), 0..20))
             .prop_map(|(device, epoch, up_to_seq, seqs)| {
                 Command::Ack(Ack { device, epoch, up_to_seq, seqs })
@@ -331,6 +348,32 @@ fn golden_commands_of_format_3() {
         assert_eq!(payload[11..], *expected, "{:?}", payload.slice(11..));
         assert_eq!(decode_commands(payload), [command]);
     }
+}
+
+#[test]
+fn golden_message_with_a_deadline() {
+    let command = Command::EnqueueWithDeadline(EnqueueWithDeadline {
+        deadline: Box::new(MessageDeadline { ack_within_ms: 300, note: "n".into() }),
+        memory_bytes_max: 5,
+        default_policy: Some(AccessPolicy::AllowedOnly),
+        device_list_version: Some(7),
+        enqueue: Enqueue {
+            to_user: "bob".into(),
+            to_device: 0,
+            message_id: *b"0123456789abcdef",
+            from: DeviceId::new("al", 1),
+            ttl_ms: 6,
+            kind: MessageKind::Content,
+            body: "hi".into(),
+        },
+    });
+    let mut builder = EntryBuilder::new(1);
+    builder.push(&command).expect("the command fits into the entry");
+    let payload = builder.finish();
+    let head = b"\x40\xac\x02\x01\0n\x05\x01\x02\x01\x07";
+    let message = b"\0\x03bob\x06\x17\x000123456789abcdef\x01\x02alhi";
+    assert_eq!(payload[11..], [&head[..], message].concat());
+    assert_eq!(decode_commands(payload), [command]);
 }
 
 /// Published keys use only some fields of the record's head. The other fields must be zero, so that

@@ -91,7 +91,9 @@ fn an_ack_is_in_time_until_the_last_millisecond_also_after_a_restart() {
 fn a_late_ack_leaves_the_notice_of_a_deadline_that_waits_in_a_backlog() {
     let mut shard = TestShard::in_format_11();
     let messages = Vec::from_iter((0..1_000).map(|number| message(0, number)));
-    shard.driver.propose(&[&shard.replica], &messages);
+    for entry in messages.chunks(500) {
+        shard.driver.propose(&[&shard.replica], entry);
+    }
     shard.driver.now_ms += WITHIN_MS;
     shard.propose(ack(&device("bob", 1), 0, u64::MAX));
     assert_eq!(list_missed_deadlines(&shard.replica.shard).len(), 1_000);

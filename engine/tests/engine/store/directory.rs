@@ -10,8 +10,12 @@ use std::{
 
 use futures::executor::block_on;
 use switchboard_engine::{
-    Clock as _, DeviceId, Directory, DirectoryError, ManualClock, Store, SystemClock,
-    directory::{ConnectionEnd, Message, SYSTEM_USER, SenderRule, blocking::Connection},
+    Clock as _, DeviceId, Directory, DirectoryError, ManualClock, Store, SystemClock, TakeOptions,
+    ValueError,
+    directory::{
+        ConnectionEnd, DEADLINE_NAMESPACE, Message, SYSTEM_USER, SendOptions, SenderRule,
+        blocking::Connection,
+    },
     internal::{StoreCommands as _, fs::sim::SimFiles},
 };
 
@@ -35,6 +39,34 @@ pub(super) fn fresh_login_time() -> SystemTime {
 
 fn connect(store: &Store, user: &str) -> Connection {
     store.directory().gateway(user).unwrap().connect((user, 1), login_time()).unwrap()
+}
+
+#[test]
+fn a_deadline_outlives_a_restart_and_no_call_for_values_reaches_it() {
+    let (files, clock, store) = start();
+    let minute = Duration::from_mins(1);
+    let options = SendOptions::new().ack_within(minute).note("order 4711");
+    connect(&store, "ann").send_with(7, "bob", "shipped", options).unwrap();
+    let key = store.directory().peek(("bob", 1), 0).unwrap()[0].seq().to_string();
+    let values = store.values().in_namespace(DEADLINE_NAMESPACE).of_user("bob");
+    let errors = [
+        values.get(&key).unwrap_err(),
+        values.put(&key, "", None).unwrap_err(),
+        values.delete(&key).unwrap_err(),
+        values.delete_all().unwrap_err(),
+    ];
+    assert!(errors.iter().all(|it| matches!(it, ValueError::ReservedNamespace)), "{errors:?}");
+    drop(store);
+
+    let store = open(&files, &clock);
+    let take = || store.directory().take_expired(TakeOptions::new().wait(Duration::ZERO)).unwrap();
+    assert_eq!(take(), []);
+    clock.advance(minute);
+    let missed = take();
+    assert_eq!((missed[0].id(), missed[0].note()), (7, &b"order 4711"[..]));
+    store.directory().ack_expired(&missed).unwrap();
+    clock.advance(minute);
+    assert_eq!(take(), []);
 }
 
 #[test]
