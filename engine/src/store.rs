@@ -28,6 +28,7 @@ mod embedded_directory;
 mod embedded_expiries;
 mod error;
 mod expired;
+mod expiry_arguments;
 mod fences;
 mod file_watch;
 mod formats;
@@ -59,7 +60,7 @@ pub use batch::Batch;
 pub use commands::StoreCommands;
 pub use embedded_expiries::ack_command;
 pub use error::{StoreError, StoreOpenError, StoreRestoreError, ValueError, unknown_outcome};
-pub use expired::{TakeOptions, check_expiry_rule};
+pub use expiry_arguments::{TakeOptions, check_expiry_rule};
 pub use formats::store_format;
 pub use maintenance::StoreUsage;
 pub use turns::{UpdateTurn, UpdateTurns};
@@ -68,13 +69,9 @@ pub use values::{ValueIter, Values, list_infos};
 pub use watch::{AsyncValueWatch, ValueEvent, ValueWatch, value_event, value_watch};
 
 use self::{
-    committer::Committer,
-    embedded_directory::{CallStyle, EmbeddedDirectory},
-    embedded_expiries::EmbeddedExpiries,
-    scope::ValueScope,
-    threads::StoreThreads,
-    upkeep::StoreUpkeep,
-    watch::WatchedCommitter,
+    committer::Committer, embedded_directory::EmbeddedDirectory,
+    embedded_expiries::EmbeddedExpiries, process::CallStyle, scope::ValueScope,
+    threads::StoreThreads, upkeep::StoreUpkeep, watch::WatchedCommitter,
 };
 
 use crate::{

@@ -21,7 +21,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 use super::{FetchError, Shard, lease_table::LeaseTable};
 use crate::{
@@ -33,9 +33,9 @@ use crate::{
     },
 };
 
-/// One call lists at most this many pages. The next call goes on from there.
+/// One search lists at most this many pages. The next one goes on from there.
 const LISTED_PAGES_MAX: usize = 16;
-/// One search skips at most this many available notices that the shard no longer has.
+/// A search gives up after this many available notices in a row that the shard no longer has.
 const SKIPPED_NOTICES_MAX: usize = 4_096;
 
 /// A take whose arguments are within their limits.
@@ -66,7 +66,7 @@ pub(super) struct NoticeLeases(Mutex<BTreeMap<Bytes, Arc<NamespaceLeases>>>);
 
 struct NamespaceLeases {
     namespace: Bytes,
-    /// Held during a whole take.
+    /// Held during a whole search.
     cursor: Mutex<Option<NoticeCursor>>,
     /// `apply` takes this lock too, so it is never held while the shard is read.
     table: Arc<Mutex<LeaseTable>>,
@@ -81,10 +81,11 @@ struct NoticeCursor {
 }
 
 impl NoticeCursor {
-    fn start(shard: &Shard, namespace: &[u8], table: Arc<Mutex<LeaseTable>>) -> Self {
+    fn start(shard: &Shard, leases: &NamespaceLeases) -> Self {
+        let table = leases.table.clone();
         let alive = Arc::new(());
         let subscriber = Arc::downgrade(&alive);
-        let subscription = shard.watch_notices(namespace, move |change, id| {
+        let subscription = shard.watch_notices(&leases.namespace, move |change, id| {
             let _alive = &alive;
             if change == ValueChange::Written {
                 table.lock().note_new(id);
@@ -105,49 +106,83 @@ impl NoticeCursor {
     }
 }
 
-impl NamespaceLeases {
-    /// Makes `wanted` notices available, if the shard has so many.
-    fn refill(&self, shard: &Shard, cursor: &mut Option<NoticeCursor>, wanted: usize, now_ms: u64) {
-        cursor.take_if(|cursor| cursor.subscriber.strong_count() == 0);
-        let cursor = cursor
-            .get_or_insert_with(|| NoticeCursor::start(shard, &self.namespace, self.table.clone()));
-        let next_to_make = shard.find_next_swept_notice();
-        let mut table = self.table.lock();
-        table.end_due_leases(now_ms, TAKE_COUNT_MAX);
+/// The search of one call for notices without a lease.
+struct NoticeSearch<'a> {
+    shard: &'a Shard,
+    leases: &'a NamespaceLeases,
+    cursor: MappedMutexGuard<'a, NoticeCursor>,
+    /// See [`Shard::find_next_swept_notice`].
+    next_swept: Option<NoticeId>,
+    pages_left: usize,
+    /// What this search has listed, in order. It saves a look-up for each notice.
+    listed: Vec<NoticeInfo>,
+}
+
+impl<'a> NoticeSearch<'a> {
+    fn begin(shard: &'a Shard, leases: &'a NamespaceLeases, wanted: usize, now: Duration) -> Self {
+        let mut cursor = MutexGuard::map(leases.cursor.lock(), |cursor| {
+            cursor.take_if(|cursor| cursor.subscriber.strong_count() == 0);
+            cursor.get_or_insert_with(|| NoticeCursor::start(shard, leases))
+        });
+        let next_swept = shard.find_next_swept_notice();
+        let mut table = leases.table.lock();
+        table.end_due_leases(now.as_millis() as u64, TAKE_COUNT_MAX);
         if let Some(id) = table.take_oldest_new() {
             cursor.move_back_to(id);
         }
         drop(table);
+        let pages_left = LISTED_PAGES_MAX;
+        let mut search = Self { shard, leases, cursor, next_swept, pages_left, listed: Vec::new() };
+        search.refill(wanted);
+        search
+    }
 
-        for pages in 0..LISTED_PAGES_MAX {
-            let missing = self.table.lock().count_missing(wanted);
+    /// Makes `wanted` notices available, if the shard has so many.
+    fn refill(&mut self, wanted: usize) {
+        while self.pages_left > 0 {
+            let missing = self.leases.table.lock().count_missing(wanted);
             if missing == 0 {
                 return;
             }
-            // A page is not enough only among notices that are leased or hidden.
-            let page_max = if pages == 0 { missing } else { VALUE_PAGE_MAX };
-            let Some(page) = shard.list_notices(&self.namespace, cursor.from, page_max) else {
-                return;
-            };
-            for id in page.notices.iter().map(NoticeInfo::id) {
-                if next_to_make.is_some_and(|next| id >= next) {
-                    return;
-                }
-                self.table.lock().offer(id);
-                cursor.from = Bound::Excluded(id);
-            }
-            let Some(last) = page.next_after else { return };
-            cursor.from = Bound::Excluded(last);
+            // One page is enough, except among notices that are leased or hidden.
+            let page_max =
+                if self.pages_left == LISTED_PAGES_MAX { missing } else { VALUE_PAGE_MAX };
+            let has_more = self.list_page(page_max);
+            self.pages_left = if has_more { self.pages_left - 1 } else { 0 };
         }
     }
 
-    fn find_oldest_available(&self, shard: &Shard) -> Option<NoticeInfo> {
-        for _ in 0..SKIPPED_NOTICES_MAX {
-            let id = self.table.lock().oldest_available()?;
-            match shard.find_notice(&self.namespace, id) {
-                Some(notice) => return Some(notice),
-                None => self.table.lock().forget(id),
+    /// Returns false if the cursor cannot go further.
+    fn list_page(&mut self, max: usize) -> bool {
+        let Some(page) = self.shard.list_notices(&self.leases.namespace, self.cursor.from, max)
+        else {
+            return false;
+        };
+        for notice in page.notices {
+            if self.next_swept.is_some_and(|next| notice.id() >= next) {
+                return false;
             }
+            self.leases.table.lock().offer(notice.id());
+            self.cursor.from = Bound::Excluded(notice.id());
+            self.listed.push(notice);
+        }
+        let Some(last) = page.next_after else { return false };
+        self.cursor.from = Bound::Excluded(last);
+        true
+    }
+
+    fn find_oldest(&mut self) -> Option<NoticeInfo> {
+        for _ in 0..SKIPPED_NOTICES_MAX {
+            self.refill(1);
+            let id = self.leases.table.lock().oldest_available()?;
+            let found = match self.listed.binary_search_by_key(&id, NoticeInfo::id) {
+                Ok(place) => Some(self.listed[place].clone()),
+                Err(_) => self.shard.find_notice(&self.leases.namespace, id),
+            };
+            if found.is_some() {
+                return found;
+            }
+            self.leases.table.lock().forget(id);
         }
         None
     }
@@ -238,9 +273,7 @@ impl Shard {
         now: Duration,
     ) -> Result<bool, NoExpiryRule> {
         let Some(leases) = self.find_leases(namespace)? else { return Ok(false) };
-        let mut cursor = leases.cursor.lock();
-        leases.refill(self, &mut cursor, 1, now.as_millis() as u64);
-        Ok(leases.find_oldest_available(self).is_some())
+        Ok(NoticeSearch::begin(self, &leases, 1, now).find_oldest().is_some())
     }
 
     /// Leases the oldest notices that have no lease. It neither waits nor reads the disk.
@@ -253,10 +286,9 @@ impl Shard {
         let Some(leases) = self.find_leases(&request.namespace)? else { return Ok(leased) };
         leased.table = Arc::downgrade(&leases.table);
         leased.end_ms = (now + request.lease).as_nanos().div_ceil(1_000_000) as u64;
-        let mut cursor = leases.cursor.lock();
-        leases.refill(self, &mut cursor, request.max, now.as_millis() as u64);
+        let mut search = NoticeSearch::begin(self, &leases, request.max, now);
         while leased.len() < request.max
-            && let Some(notice) = leases.find_oldest_available(self)
+            && let Some(notice) = search.find_oldest()
         {
             let bytes = leased.bytes + notice.name_len() + notice.size();
             let may_exceed = request.may_exceed_bytes && leased.is_empty();

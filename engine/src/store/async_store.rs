@@ -8,8 +8,7 @@ use super::{
     AsyncValueWatch, AsyncValues, BackendFuture, Store, StoreError, ValueBackend, ValueError,
     Values,
     directory::{Directory, backend::keep_store_alive},
-    embedded_directory::CallStyle,
-    process::unblock,
+    process::{CallStyle, unblock},
     scope::ValueScope,
     values::check_reply,
 };

@@ -47,7 +47,7 @@ use super::{
         },
     },
     embedded_expiries::EmbeddedExpiries,
-    process::OwnerProcess,
+    process::{CallStyle, OwnerProcess},
     refused_error,
     session_listeners::SessionListeners,
 };
@@ -66,14 +66,6 @@ use crate::{
 const MEMORY_FULL_MESSAGE: &str = "its memory is full until data is read, deleted or has expired";
 
 const INCARNATION: u64 = 1;
-
-/// Whether a call may make its thread wait.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum CallStyle {
-    /// The backend does the whole work before it returns a future, so that future is ready.
-    Blocking,
-    Async,
-}
 
 #[derive(Clone)]
 pub(super) struct EmbeddedDirectory {

@@ -19,8 +19,7 @@ use parking_lot::{Mutex, RecursiveRwLock};
 use super::{
     CommitMode, StoreError, ValueError,
     committer::Committer,
-    embedded_directory::CallStyle,
-    process::{OwnerProcess, unblock},
+    process::{CallStyle, OwnerProcess, unblock},
     refused_error,
 };
 use crate::{
@@ -105,13 +104,18 @@ impl EmbeddedExpiries {
         self.commit(Command::SetExpiryRule(rule), style).await
     }
 
+    /// While other callers are active, it commits small pieces, so that none of them waits long.
     pub(super) async fn ack(
         &self,
         namespace: Bytes,
         receipts: Vec<ExpiryReceipt>,
         style: CallStyle,
     ) -> Result<(), ValueError> {
-        self.commit(ack_command(&namespace, &receipts), style).await
+        let piece_len = self.with_committer(|committer| Ok(committer.choose_ack_piece()))?;
+        for piece in receipts.chunks(piece_len) {
+            self.commit(ack_command(&namespace, piece), style).await?;
+        }
+        Ok(())
     }
 
     async fn commit(&self, command: Command, style: CallStyle) -> Result<(), ValueError> {
@@ -124,14 +128,15 @@ impl EmbeddedExpiries {
             if !sets_rule && !committer.shard.supports(FormatFeature::KeptExpiries) {
                 return Ok(None);
             }
+            let commands = committer.add_ticks_to_ack(command);
             Ok(Some(match style {
-                CallStyle::Blocking => Either::Left(ready(Ok(committer.commit(vec![command])))),
-                CallStyle::Async => Either::Right(committer.submit(vec![command])),
+                CallStyle::Blocking => Either::Left(ready(Ok(committer.commit(commands)))),
+                CallStyle::Async => Either::Right(committer.submit(commands)),
             }))
         })?;
         let Some(result) = submitted else { return Ok(()) };
-        let mut replies = result.await.unwrap_or(Err(StoreError::Closed))?;
-        match replies.pop().ok_or(StoreError::Closed)? {
+        let replies = result.await.unwrap_or(Err(StoreError::Closed))?;
+        match replies.into_iter().next().ok_or(StoreError::Closed)? {
             Reply::Done(CommandStatus::Ok) => Ok(()),
             Reply::Done(CommandStatus::TooLarge) => Err(ValueError::TooManyRules),
             reply => Err(refused_error(&reply).into()),

@@ -11,7 +11,7 @@ use crate::{
         TTL_MS_MAX, USER_VALUES_MAX,
     },
     log::{AppendError, LogOpenError},
-    shard::{CheckpointError, FetchError, ImportError, ShardOpenError},
+    shard::{CheckpointError, FetchError, ImportError, NoExpiryRule, ShardOpenError},
     state::ApplyError,
     storage::owner::WrongDirectory,
     value::ValueLimitError,
@@ -249,6 +249,12 @@ pub enum ValueError {
     /// The store is closing, so a worker should stop.
     #[error("the take has ended, because the store is closing")]
     TakeEnded,
+}
+
+impl From<NoExpiryRule> for ValueError {
+    fn from(NoExpiryRule(namespace): NoExpiryRule) -> Self {
+        Self::NotKeepingExpired { namespace: String::from_utf8_lossy(&namespace).into_owned() }
+    }
 }
 
 /// In [`ValueError::Cluster`], marks a write that the cluster may have applied.

@@ -41,6 +41,14 @@ impl OwnerProcess {
     }
 }
 
+/// Whether a call may make its thread wait.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum CallStyle {
+    /// The backend does the whole work before it returns a future, so that future is ready.
+    Blocking,
+    Async,
+}
+
 /// Runs `call` on a thread that may block. It goes on if the future is dropped.
 pub(super) async fn unblock<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
     if os::fork_count() == 0 {

@@ -7,6 +7,7 @@ mod clocks;
 mod directory;
 mod directory_threads;
 mod disk_use;
+mod expired;
 mod first_releases;
 #[cfg(unix)]
 mod forks;

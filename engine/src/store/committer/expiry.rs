@@ -125,6 +125,14 @@ impl Committer {
         freed.or_else(|error| if error.is_shortage() { Ok(()) } else { Err(error) })
     }
 
+    pub(in crate::store) fn choose_ack_piece(&self) -> usize {
+        self.shard.choose_ack_piece(self.disk_wait())
+    }
+
+    pub(in crate::store) fn add_ticks_to_ack(&self, command: Command) -> Vec<Command> {
+        self.shard.add_ticks_to_ack(command, self.time.read().log_time_ms)
+    }
+
     /// Frees a piece of a backlog. Under load, the piece is so small that mapped writes hardly wait.
     pub(in crate::store) fn free_expiry_piece(&self) -> Result<(), StoreError> {
         if self.log.budget().should_yield(Urgency::Normal)

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     command::{AccessPolicy, DeviceId},
-    store::expired::TakeOptions,
+    store::expiry_arguments::TakeOptions,
     value::ExpiryReceipt,
 };
 

@@ -10,7 +10,7 @@ use crate::{
     shard::TakeRequest,
     store::{
         ValueError,
-        expired::{TakeOptions, split_receipts},
+        expiry_arguments::{TakeOptions, split_receipts},
     },
     value::{DEADLINE_NAMESPACE, DeadlineData, ExpiryReceipt},
 };

@@ -14,7 +14,7 @@ use switchboard_engine::{
     SystemClock, ValueError, WriteMethod, directory::ConnectionEnd, internal::StoreCommands as _,
 };
 
-use super::{message, run_alone, values::SECOND};
+use super::{expired::AT_ONCE, message, run_alone, values::SECOND};
 
 // SAFETY: the signatures are those of POSIX. `alarm` and `_exit` take no pointer and accept any number.
 unsafe extern "C" {
@@ -68,6 +68,8 @@ fn try_all_calls(store: &Store) {
     expect_forked(values.count());
     expect_forked(values.namespaces());
     expect_forked(values.watch(""));
+    expect_forked(values.keep_expired(SECOND));
+    expect_forked(values.take_expired(AT_ONCE));
     assert_eq!(values.iter().count(), 1, "one error");
     expect_closed(store.claim(&bob, 1, 1));
     expect_closed(store.release(&bob, 0));

@@ -19,7 +19,11 @@ use switchboard_engine::{
 };
 
 use super::{
-    START_MS, disk_use::stay_idle, fetch_bodies, is_disk_full, message, options, values::SECOND,
+    START_MS,
+    disk_use::stay_idle,
+    expired::{AT_ONCE, DAY},
+    fetch_bodies, is_disk_full, message, options,
+    values::SECOND,
 };
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -62,6 +66,20 @@ fn browse(store: &Store) {
 
 fn is_refused<T>(result: Result<T, ValueError>) -> bool {
     matches!(result, Err(ValueError::Store(error)) if is_disk_full(&error))
+}
+
+#[test]
+fn a_worker_takes_and_acknowledges_all_expired_values() {
+    let (full, store) = FullStore::start(|store| store.values().keep_expired(DAY).unwrap());
+    full.clock.advance(HOUR);
+    let mut count = 0;
+    while count < USERS as usize {
+        let expired = store.values().take_expired(AT_ONCE).unwrap();
+        assert!(!expired.is_empty(), "after {count}");
+        store.values().ack_expired(&expired).unwrap();
+        count += expired.len();
+    }
+    assert_eq!(store.usage().unwrap().expired_values, 0);
 }
 
 #[test]

@@ -18,6 +18,7 @@ use super::{
     START_MS,
     directory::login_time,
     disk_use::stay_idle,
+    expired::{AT_ONCE, DAY},
     fetch_bodies, message,
     values::{SECOND, start},
 };
@@ -109,6 +110,29 @@ fn after_its_rise_a_store_recognizes_the_ids_of_its_old_format() {
 #[test]
 fn a_new_store_has_the_newest_format() {
     let (store, _) = start();
+    assert_eq!(store_format(&store), FORMAT_NEWEST);
+}
+
+#[test]
+fn a_store_of_format_10_rises_for_its_first_rule_of_kept_expiries() {
+    let root = unpack_stores("0.8");
+    let store = Store::open(root.path().join(DIRS[0]), options()).unwrap();
+    store.values().discard_expired().unwrap();
+    assert!(store.values().take_expired(AT_ONCE).is_err());
+    assert_eq!(store_format(&store), FORMAT_OLDEST_SERVED);
+    store.values().keep_expired(DAY).unwrap();
+    assert_eq!(store_format(&store), FORMAT_NEWEST);
+    assert!(store.values().take_expired(AT_ONCE).unwrap().is_empty());
+}
+
+#[test]
+fn a_store_of_format_10_rises_for_its_first_deadline() {
+    let root = unpack_stores("0.8");
+    let store = Store::open(root.path().join(DIRS[0]), options()).unwrap();
+    assert_eq!(store.directory().take_expired(AT_ONCE).unwrap(), []);
+    assert_eq!(store_format(&store), FORMAT_OLDEST_SERVED);
+    let deadline = switchboard_engine::directory::SendOptions::new().ack_within(DAY);
+    store.directory().send_with(("ann", 1), 1, "dave", "", deadline).unwrap();
     assert_eq!(store_format(&store), FORMAT_NEWEST);
 }
 
