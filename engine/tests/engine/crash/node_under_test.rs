@@ -281,7 +281,7 @@ impl NodeUnderTest {
                     let shard = &self.groups[&id].reference.shard;
                     // The other shard stays in its old format.
                     if id == SHARDS[1] && self.random.one_in(2) {
-                        generate_notice_commands(shard, &mut self.random)
+                        generate_notice_commands(shard, CommandSet::Shard, &mut self.random)
                     } else {
                         self.commands.generate(shard, CommandSet::Shard, &mut self.random)
                     }

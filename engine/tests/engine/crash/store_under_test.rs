@@ -18,6 +18,7 @@ use switchboard_engine::{
 
 use super::command_generator::{CommandGenerator, CommandSet, all_devices, random_pause_ms};
 use super::crash_trigger::CrashTrigger;
+use super::notice_commands::{call_values, generate_notice_commands};
 use super::reference_shard::{ReferenceShard, any_disk, any_log_options, encode_payload};
 use super::runner::{RunFailure, SystemUnderTest};
 
@@ -107,6 +108,9 @@ impl SystemUnderTest for StoreUnderTest {
             let taken = self.store().checkpoint();
             return taken.or_else(|error| self.fail_unless_down(&error));
         }
+        if self.random.one_in(5) {
+            return self.change_notices();
+        }
         let commands =
             self.commands.generate(&self.reference.shard, CommandSet::Store, &mut self.random);
         self.in_flight_call = Some((self.clock.unix_ms(), commands.clone()));
@@ -132,6 +136,18 @@ impl SystemUnderTest for StoreUnderTest {
 impl StoreUnderTest {
     fn store(&self) -> &Store {
         self.store.as_ref().expect("opened before it is used")
+    }
+
+    /// The hash of the state shows at the next opening whether the call has had its effect.
+    fn change_notices(&mut self) -> Result<(), RunFailure> {
+        let commands =
+            generate_notice_commands(&self.reference.shard, CommandSet::Store, &mut self.random);
+        self.in_flight_call = Some((self.clock.unix_ms(), commands.clone()));
+        if let Err(error) = call_values(self.store(), &commands[0]) {
+            return self.fail_unless_down(&error);
+        }
+        self.apply_unreturned_call();
+        Ok(())
     }
 
     /// Applies the commands in `in_flight_call` to the reference shard.

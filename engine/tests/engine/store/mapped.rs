@@ -37,6 +37,28 @@ fn writes_that_never_reached_the_log_survive_a_kill() {
 }
 
 #[test]
+fn a_replay_of_mapped_writes_makes_the_same_notices() {
+    let dir = tempfile::tempdir().unwrap();
+    let clock = Arc::new(ManualClock::at_unix_ms(1 << 40));
+    let mut options = Options { clock: clock.clone(), ..Options::default() };
+    options.log.writer = WriterMode::Stepped;
+    let store = Store::open_with(&dir, options.clone(), Durability::Mapped).unwrap();
+    store.values().keep_expired(Duration::from_secs(1)).unwrap();
+    // Each pause lets more values and notices expire than one entry frees.
+    for number in 0..5_000_u32 {
+        store.put((number % 1_300).to_le_bytes(), "cart", Duration::from_millis(500)).unwrap();
+        if number % 900 == 899 {
+            clock.advance(Duration::from_millis(600));
+        }
+    }
+    let hash = store.state_hash();
+    let stats = store.value_stats();
+    assert!(stats.memory_bytes > 200 * stats.values, "most of the memory is that of notices");
+    drop(store);
+    assert_eq!(Store::open(&dir, options).unwrap().state_hash(), hash);
+}
+
+#[test]
 fn a_page_that_a_power_cut_loses_takes_all_later_writes_with_it() {
     let dir = tempfile::tempdir().unwrap();
     let store = open_until_killed(dir.path());
