@@ -70,10 +70,11 @@ fn reserve(store: &Store, cart: &str, item: &str, lifetime: Duration) -> Fallibl
     Ok(store.values().apply(&batch)?)
 }
 
-/// The mark and the stock change in one step, so a repeated notice releases nothing.
+/// A repeated notice has the same receipt. Its mark and the stock change in one step, so the repeat
+/// releases nothing.
 fn release_stock(store: &Store, cart: &ExpiredValue, out: &mut impl Write) -> Fallible {
     let name = String::from_utf8_lossy(cart.key());
-    let mark = format!("{name}/{}", cart.version());
+    let mark = cart.receipt().to_string();
     let mut batch = Batch::new();
     batch.in_namespace("released").require_absent(&mark).put(&mark, "", MARK_LIFETIME);
     batch.in_namespace("stock").increment(&**cart.value(), 1, Expiry::Never);
@@ -90,8 +91,7 @@ fn release_stock(store: &Store, cart: &ExpiredValue, out: &mut impl Write) -> Fa
 /// repeats, if it takes one.
 fn send_email(store: &Store, message: &MissedDeadline, out: &mut impl Write) -> Fallible {
     let to = String::from_utf8_lossy(message.recipient());
-    let from = String::from_utf8_lossy(&message.sender().user);
-    let mark = format!("{to:?}/{from:?}/{}", message.id());
+    let mark = message.receipt().to_string();
     let marks = store.values().in_namespace("mailed");
     if marks.get(&mark)?.is_some() {
         return Ok(writeln!(out, "{to} has got that e-mail before")?);
