@@ -58,4 +58,5 @@ pub(crate) use self::{
     backup::PartRows,
     local_message::{SendAttempt, StampedMessage},
     output::{DeviceAddress, RowTask, RowWork},
+    repair::add_progress,
 };

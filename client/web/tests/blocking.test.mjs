@@ -61,6 +61,30 @@ test("the chat reports, blocks and unblocks a user", async (t) => {
   assert.deepEqual(problems, []);
 });
 
+test("the settings list the blocked users, also those without a conversation", async (t) => {
+  const chat = await Chat.open(browser, `${server.url}?as=frank`);
+  t.after(() => chat.page.close());
+  for (const user of ["zoe", "<b>eve</b>"]) {
+    await chat.switchTo(user);
+    await chat.press("Options");
+    await chat.press("Block");
+    await chat.page.getByText(`You have blocked ${user}`).waitFor();
+  }
+  await chat.page.reload();
+  await chat.press("Settings");
+  const names = chat.page.getByRole("list", { name: "Blocked users" }).locator("bdi");
+  const expectNames = (expected) =>
+    eventually(async () => assert.deepEqual(await names.allTextContents(), expected));
+  await expectNames(["<b>eve</b>", "zoe"]);
+  await chat.checkAccessibility();
+  await chat.press("Unblock zoe");
+  await expectNames(["<b>eve</b>"]);
+  await chat.press("Unblock <b>eve</b>");
+  await chat.page.getByText("You have blocked nobody.").waitFor();
+  await chat.page.getByText("and get nothing from them").waitFor({ state: "hidden" });
+  assert.deepEqual(problems, []);
+});
+
 test("the chat shows a message that has the id of an own one", async (t) => {
   const trudy = await openDevice(t, server, "trudy");
   const carol = await Chat.open(browser, `${server.url}?as=carol&to=trudy`);

@@ -1,18 +1,25 @@
 /** The web chat offers a recovery key, and starts no account over a backup without a warning. */
 import assert from "node:assert/strict";
+import { rename, rm, writeFile } from "node:fs/promises";
 import { after, afterEach, test } from "node:test";
 import { Chat, launchBrowser, problems } from "./browser.mjs";
-import { openDevice } from "./node_device.mjs";
+import { expectHistory, openDevice } from "./node_device.mjs";
 import { run, Server } from "./server.mjs";
 
 const [server, browser] = await Promise.all([new Server().start(), launchBrowser()]);
 after(() => Promise.all([server.kill(), browser.close()]));
 afterEach(() => assert.deepEqual(problems, []));
 
-async function openChat(t, name) {
+async function openChat(t, name, to = "bob") {
   const context = await browser.newContext();
   t.after(() => context.close());
-  return Chat.open(context, `${server.url}?as=${name}&to=bob`);
+  return Chat.open(context, `${server.url}?as=${name}&to=${to}`);
+}
+
+async function restore(chat, key) {
+  await chat.press("Use a recovery key");
+  await chat.page.getByRole("textbox", { name: "Recovery key" }).fill(key);
+  await chat.press("Restore");
 }
 
 async function removeDevice(chat, name) {
@@ -59,4 +66,54 @@ test("an offer of a recovery key that was declined does not return", async (t) =
   await chat.write("hello");
   await chat.expect(["hello"]);
   assert.equal(await chat.page.getByRole("button", { name: "Get one" }).count(), 0);
+});
+
+test("a failed backup stays visible with its cause, until the device has repeated it", async (t) => {
+  const chat = await openChat(t, "dora/1", "dora");
+  await chat.write("a note");
+  const storage = `${server.data}/attachments`;
+  await rename(storage, `${storage}-away`);
+  await writeFile(storage, "no directory");
+  await chat.press("Get one");
+  await chat.page.getByText("this key may not bring your conversations back").waitFor();
+  const key = await chat.page.getByLabel("Your recovery key").textContent();
+  await chat.page.reload();
+  const banner = chat.page.getByText(/backup is incomplete: the server's storage for files has/);
+  await banner.waitFor();
+  await chat.switchTo("bob");
+  assert.ok(await banner.isVisible());
+  await chat.checkAccessibility();
+
+  await rm(storage);
+  await rename(`${storage}-away`, storage);
+  await chat.page.getByText("Your backup is incomplete").waitFor({ state: "hidden" });
+  await removeDevice(chat, "dora/1");
+  const restored = await openChat(t, "dora/2", "dora");
+  await restore(restored, key);
+  await restored.expect(["a note"]);
+});
+
+test("what was read in one browser after its backup shows as read in a restored one", async (t) => {
+  const frida = await openDevice(t, server, "frida");
+  const first = await openChat(t, "emil/1", "frida");
+  await first.write("before");
+  await first.expect(["before"], "delivered");
+  await first.press("Get one");
+  await first.page.getByText("Recovery is on.").waitFor();
+  const key = await first.page.getByLabel("Your recovery key").textContent();
+  await first.press("Close");
+  const [{ id }] = (await frida.history("emil")).messages;
+  await frida.markShown("emil", [id]);
+  await frida.send("emil", "after");
+  await expectHistory(frida, "emil", ["before", "after"]);
+  await first.expect(["before", "after"], "read");
+  await first.page.getByRole("img", { name: "1 unread" }).waitFor({ state: "hidden" });
+
+  const second = await openChat(t, "emil/2", "");
+  await restore(second, key);
+  const row = second.page.getByRole("button", { name: /^frida.*after/ });
+  await row.waitFor();
+  await row.getByRole("img", { name: "unread" }).waitFor({ state: "hidden" });
+  await row.click();
+  await second.expect(["before", "after"], "read");
 });

@@ -363,7 +363,8 @@ export class BaseMessenger implements CoreMethods {
     await this.#call("step", step, argument, newMessageId());
     for (;;) {
       const { busy, failure, key } = await this.recoveryStatus();
-      if (failure) throw new TransferError("recovery", failure);
+      // A backup that only waits for the server goes on.
+      if (failure && !(busy && key)) throw new TransferError("recovery", failure);
       if (!busy) return key;
       await new Promise((resolve) => setTimeout(resolve, CHECK_INTERVAL_MS));
     }

@@ -6,6 +6,7 @@ mod requests;
 
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
+use switchboard_api::device::v1::error::Code;
 use switchboard_engine::{
     DeviceId, LogId, LogOptions, Rules,
     internal::{
@@ -53,6 +54,8 @@ pub(crate) struct Server {
     pub(crate) wake_ups: Vec<WakeUp>,
     /// The ids of the files that their owners have deleted.
     pub(crate) deleted_files: BTreeSet<Vec<u8>>,
+    /// The error of each request that changes or reads the storage of files. `None` while that works.
+    pub(crate) storage_error: Option<Code>,
     generation: u8,
     /// They lie outside the store, so its restore leaves them alone.
     pub(crate) parts: requests::Parts,
@@ -88,6 +91,7 @@ impl Server {
             cut_off: Vec::new(),
             wake_ups: Vec::new(),
             deleted_files: BTreeSet::new(),
+            storage_error: None,
             generation: 0,
             planted,
             parts: <_>::default(),

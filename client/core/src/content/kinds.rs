@@ -80,6 +80,9 @@ define_amendment_kinds! {
     /// Never sent. It keeps the start of a timer until its message arrives. The version is that
     /// time with all bits inverted, so that the earliest start wins.
     TimerStart = 16: Nothing, is_private;
+    /// Never sent. It keeps the state that a message has on another device until it arrives. The
+    /// version is that state.
+    Progress = 17: Nothing, is_private;
 }
 
 /// A call that writes content. A user is the other user of a conversation. An id without a

@@ -227,10 +227,13 @@ pub(crate) struct Withdrawal {
 pub(crate) struct Heads {
     #[prost(message, repeated, tag = "1")]
     pub(crate) heads: Vec<Head>,
+    /// Only for devices of the same user. Release 0.8 ignores it.
+    #[prost(message, repeated, tag = "2")]
+    pub(crate) progress: Vec<Head>,
 }
 
 /// The last message of a chain. With `refusal` or `retries`, it is the last attempt to send any
-/// message instead.
+/// message instead. With `state`, it says that any message was delivered or read.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Head {
     #[prost(bytes = "vec", tag = "1")]
@@ -245,4 +248,7 @@ pub(crate) struct Head {
     pub(crate) refusal: Option<String>,
     #[prost(uint32, tag = "5")]
     pub(crate) retries: u32,
+    /// A `MessageState`. It also tells who has written the message, so `from_user` is empty.
+    #[prost(uint32, tag = "6")]
+    pub(crate) state: u32,
 }

@@ -9,6 +9,7 @@
 
 mod format;
 mod recovery;
+mod status;
 
 use std::ops::Range;
 
@@ -20,10 +21,12 @@ use switchboard_api::{
     },
     files::BACKUP_PARTS_MAX,
 };
-use thiserror::Error;
 
-use self::format::{
-    BackupIndex, BackupRecord, DeviceSection, RowRange, encode_state, has_index, key_version_of,
+use self::{
+    format::{
+        BackupIndex, BackupRecord, DeviceSection, RowRange, encode_state, has_index, key_version_of,
+    },
+    status::check_response,
 };
 use super::{
     account::Account,
@@ -34,9 +37,10 @@ use super::{
 use crate::{
     content::{Amendment, AmendmentKind},
     encryption::{Cipher, RecoveryKey, StoredRecord, key_prefix, random_bytes},
-    limits::BACKUP_ATTEMPTS_MAX,
+    limits::{BACKUP_ATTEMPTS_MAX, TICK_INTERVAL_MS},
 };
 
+pub use self::status::{RecoveryError, RecoveryStatus};
 pub(crate) use self::{
     format::{BackupSettings, PartRows},
     recovery::{BackupSearch, Join, Recovery},
@@ -46,7 +50,13 @@ pub(crate) use self::{
 const BACKUP_INTERVAL_MS: u64 = 30_000;
 
 /// The pause after an update of the backup has failed.
-const BACKUP_RETRY_MS: u64 = 600_000;
+const BACKUP_RETRY_MS: u64 = 15_000;
+
+/// An update counts as failed while one of its requests has been repeated for this long.
+const BACKUP_STALL_MS: u64 = 30_000;
+
+// The next tick after the pause repeats a failed update, within a minute.
+const _: () = assert!(BACKUP_RETRY_MS + TICK_INTERVAL_MS < 60_000);
 
 const RECORD_NAME: &str = "backup";
 
@@ -58,6 +68,8 @@ struct BackupUpdate {
     ranges_left: usize,
     /// The id and the operation of the request in flight.
     request: Option<(u64, Operation)>,
+    /// When that request was first sent, by the clock of this device.
+    requested_at_ms: u64,
     /// The ids and contents of the parts with contacts and settings, if the server may lack them.
     state_parts: Vec<(Vec<u8>, Vec<u8>)>,
     attempts: u32,
@@ -240,12 +252,30 @@ impl Backup {
         let stored = &self.stored;
         let pause_ms = if stored.failure.is_some() { BACKUP_RETRY_MS } else { BACKUP_INTERVAL_MS };
         let has_rested = io.now_ms().abs_diff(self.ended_at_ms) >= pause_ms;
+        let is_deleting = stored.is_key_new && stored.key.is_empty();
         io.is_online()
             && (stored.is_requested
                 || (stored.is_behind
                     && (has_rested || self.is_urgent)
                     && self.may_back_up(account, contacts)
-                    && self.recovery_key(account).is_some()))
+                    && (is_deleting || self.recovery_key(account).is_some())))
+    }
+
+    /// The connection repeats a request for as long as the server is unavailable, so the update
+    /// does not end. The user still has to learn that the recovery key may restore nothing.
+    fn report_stall(&mut self, io: &mut MessengerIo) {
+        let is_stalled = self.update.as_ref().is_some_and(|it| {
+            it.request.is_some() && io.now_ms().abs_diff(it.requested_at_ms) >= BACKUP_STALL_MS
+        });
+        let failure = Some(RecoveryError::Unavailable as u32);
+        if is_stalled
+            && io.is_online()
+            && !self.stored.key.is_empty()
+            && self.stored.failure != failure
+        {
+            self.change().failure = failure;
+            io.emit(MessengerEvent::RecoveryChanged);
+        }
     }
 
     /// Takes the next step, if one is due. Returns the rows that [`Self::upload_rows`] needs for
@@ -261,6 +291,7 @@ impl Backup {
             self.update = Some(BackupUpdate { ranges_left, ..<_>::default() });
             self.is_urgent = false;
         }
+        self.report_stall(io);
         let update = self.update.as_mut().filter(|it| it.request.is_none())?;
         let ranges = &self.stored.parts;
         if let Some(at) = ranges.iter().take(update.ranges_left).rposition(|it| !it.is_current) {
@@ -315,6 +346,7 @@ impl Backup {
         let id = io.send_request(KeyRequestPurpose::Backup, Request::File(request));
         if let Some(update) = &mut self.update {
             update.request = Some((id, operation));
+            update.requested_at_ms = io.now_ms();
         }
     }
 
@@ -435,63 +467,8 @@ impl Backup {
         stored.is_requested = false;
         stored.needs_key = false;
         stored.failure = failure.map(|it| it as u32);
+        // A failed update is repeated even if nothing changes.
+        stored.is_behind |= failure.is_some();
         io.emit(MessengerEvent::RecoveryChanged);
-    }
-}
-
-/// Why a backup was not written or restored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Error, prost::Enumeration)]
-#[non_exhaustive]
-#[allow(missing_docs, reason = "the texts describe them")]
-pub enum RecoveryError {
-    #[error("the server has refused the backup, or this device")]
-    Refused = 0,
-    #[error("not a recovery key: check it for typing errors")]
-    MalformedKey = 1,
-    #[error("wrong recovery key: the backup of this user has another one")]
-    WrongKey = 2,
-    #[error("this user has no backup")]
-    NoBackup = 3,
-    #[error("the account was reset after the backup: link this device, or reset the account again")]
-    AccountReset = 4,
-    #[error("the account has 16 devices: restore with the number of a lost one")]
-    TooManyDevices = 5,
-    #[error("this device does not have the account and its history yet")]
-    NotLinked = 6,
-    #[error("the server has no room for the backup")]
-    NoRoom = 7,
-    #[error("parts of the backup are missing or damaged: the rest is restored")]
-    Incomplete = 8,
-    #[error(
-        "this user has a backup with another recovery key: restore it, or replace it by asking for a new key"
-    )]
-    BackupExists = 9,
-}
-
-/// The state of recovery on one device.
-#[derive(Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct RecoveryStatus {
-    /// The recovery key. `None` while recovery is off.
-    pub key: Option<String>,
-    /// Whether a backup or a restore that the application has asked for is still running.
-    pub is_busy: bool,
-    /// Whether this device has changes that the backup lacks.
-    pub is_behind: bool,
-    /// Why the last backup or restore has failed.
-    pub failure: Option<RecoveryError>,
-}
-
-impl std::fmt::Debug for RecoveryStatus {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("RecoveryStatus").field("failure", &self.failure).finish_non_exhaustive()
-    }
-}
-
-fn check_response(response: Result<Response, String>) -> Result<FileResponse, RecoveryError> {
-    let Ok(Response::File(response)) = response else { return Err(RecoveryError::Refused) };
-    match Outcome::try_from(response.outcome).or(Err(RecoveryError::Refused))? {
-        Outcome::QuotaExceeded | Outcome::StorageFull => Err(RecoveryError::NoRoom),
-        Outcome::Done | Outcome::NotFound | Outcome::Conflict => Ok(response),
     }
 }

@@ -372,6 +372,8 @@ pub(crate) enum RowTask {
     FindHeads { asker: DeviceAddress },
     /// Leaves a gap for each of these messages that is not stored.
     AddHeads { sender: DeviceAddress, missing: Vec<LocalMessage> },
+    /// A message has this state on another device. It gets the state when it arrives here.
+    KeepProgress { conversation: Vec<u8>, key: MessageKey, state: MessageState },
     /// This user has named the timer of the conversation.
     AdoptTimer { user: Vec<u8>, timer: TimerSetting },
     /// Another device has shown a message by this time of the servers. `is_awaited`: the message is

@@ -190,8 +190,9 @@ impl MessengerState {
     ) {
         let is_not_allowed =
             matches!(&response, Ok(Response::Error(it)) if it.code() == Code::NotAllowed);
+        let needs_code = matches!(purpose, KeyRequestPurpose::Backup | KeyRequestPurpose::Recovery);
         let response = match response {
-            Ok(Response::Error(error)) => Err(error.message),
+            Ok(Response::Error(error)) if !needs_code => Err(error.message),
             other => other,
         };
         let Self { io, access, contacts, account, .. } = self;

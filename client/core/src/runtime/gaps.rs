@@ -9,11 +9,12 @@ use sha2::{Digest as _, Sha256};
 
 use super::{Runtime, RuntimeEvent, effects::UnreadableMessage};
 use crate::{
+    content::{Amendment, AmendmentKind},
     encryption::{Stamp, TimerStart},
     limits::{SORTED_ROWS_MAX, SORTED_ROWS_OF_STRANGER_MAX},
     messenger::{
         Action, DeviceAddress, LocalMessage, MessageKey, MessageState, MessengerEvent,
-        MessengerOutput, RowTask, SendAttempt, StampedMessage,
+        MessengerOutput, RowTask, SendAttempt, StampedMessage, add_progress,
     },
     store::{AddedRow, Placement, Rows, Store},
 };
@@ -256,6 +257,13 @@ impl Runtime {
             RowTask::ContinueTimer { key, started_at_ms, is_awaited } => {
                 store.continue_timer(&key, started_at_ms, is_awaited).await?;
             }
+            RowTask::KeepProgress { conversation, key, state } => {
+                if !self.has_text(store, &key).await? {
+                    let mut progress = Amendment::new(AmendmentKind::Progress, &[]);
+                    progress.version = state as u64;
+                    store.amend(&conversation, &key, progress).await?;
+                }
+            }
             RowTask::AddHeads { sender, missing } => {
                 let known = gaps.opened.len();
                 for LocalMessage { key, conversation, .. } in missing {
@@ -270,6 +278,7 @@ impl Runtime {
     }
 
     /// A device of this user also gets the starts of timers, because it may have lost their notices.
+    /// And it learns which messages are read, because it may have come from an older backup.
     async fn answer_with_heads<R: Rows>(
         &mut self,
         store: &Store<'_, R>,
@@ -277,15 +286,20 @@ impl Runtime {
     ) -> Result<MessengerOutput, R::Error> {
         let contact = Some(&asker.0[..]).filter(|user| *user != self.messenger.user());
         let mut starts = Vec::new();
-        let add_start = |key: &MessageKey, stamp: &Stamp| {
-            let mut stamp = contact.is_none().then(|| stamp.clone());
-            self.messenger.correct_timer(key, &mut stamp);
+        let mut progress = Vec::new();
+        let add_own_news = |message: &LocalMessage, stamp: Option<&Stamp>| {
+            if contact.is_some() {
+                return;
+            }
+            add_progress(message, &mut progress);
+            let mut stamp = stamp.filter(|stamp| stamp.is_timer_shared).cloned();
+            self.messenger.correct_timer(&message.key, &mut stamp);
             if let Some(at_ms) = stamp.as_ref().and_then(Stamp::timer_started_at_ms) {
-                starts.push(TimerStart::new(key.clone(), at_ms));
+                starts.push(TimerStart::new(message.key.clone(), at_ms));
             }
         };
-        let [heads, attempts] = store.heads(contact, add_start).await?;
-        Ok(self.messenger.send_heads(asker, &heads, &attempts, starts, self.now_ms))
+        let [heads, attempts] = store.heads(contact, add_own_news).await?;
+        Ok(self.messenger.send_heads(asker, &heads, &attempts, starts, progress, self.now_ms))
     }
 
     async fn withdraw<R: Rows>(

@@ -125,6 +125,10 @@ impl<R: Rows> Store<'_, R> {
         if let Some(start) = new.amendments.get(AmendmentKind::TimerStart) {
             new.adopt_timer_start(!start.version);
         }
+        let progress = new.amendments.get(AmendmentKind::Progress);
+        if let Some(state) = progress.and_then(|it| MessageState::from_number(it.version as u8)) {
+            new.raise(state);
+        }
         let LocalMessage { key, conversation, .. } = &new.message;
         if let Some(at_ms) = new.expires_at_ms()
             && new.unstarted_life_ms().is_none()
@@ -225,7 +229,7 @@ impl<R: Rows> Store<'_, R> {
         .await
     }
 
-    pub(super) async fn amend(
+    pub(crate) async fn amend(
         &self,
         conversation: &[u8],
         target: &MessageKey,

@@ -171,11 +171,11 @@ impl<R: Rows> Store<'_, R> {
 
     /// The stamped or missing messages that no later one follows, oldest first, of one conversation
     /// or of all. Messages that were not sent do not count. The second list has all messages that
-    /// have failed or were retried. `on_shared_timer` gets those whose timer holds on all devices.
+    /// have failed or were retried. `on_message` gets each message, the newest first.
     pub(crate) async fn heads(
         &self,
         user: Option<&[u8]>,
-        mut on_shared_timer: impl FnMut(&MessageKey, &Stamp),
+        mut on_message: impl FnMut(&LocalMessage, Option<&Stamp>),
     ) -> Result<[Vec<StampedMessage>; 2], R::Error> {
         let mut heads = Vec::new();
         let mut followed = HashSet::new();
@@ -193,9 +193,7 @@ impl<R: Rows> Store<'_, R> {
                 if SendAttempt::last_of(&message, stamp.as_ref()).is_failure_or_retry() {
                     failed_or_retried.push((message.clone(), stamp.clone()));
                 }
-                if let Some(stamp) = stamp.as_ref().filter(|stamp| stamp.is_timer_shared) {
-                    on_shared_timer(&message.key, stamp);
-                }
+                on_message(&message, stamp.as_ref());
                 let is_chained = stamp.is_some() || message.state == MessageState::Missing;
                 let is_unsent =
                     matches!(message.state, MessageState::Waiting | MessageState::Refused);

@@ -27,13 +27,19 @@ function startBackup({ messenger, name, signOutSteps }) {
   const update = showingErrors(async () => {
     const { key = "", busy, failure } = await messenger.recoveryStatus();
     if (find("recovery-key").textContent !== key) find("recovery-key").textContent = key;
-    find("recovery-on").hidden = !key;
+    // A new key restores nothing until the server has its backup.
+    find("recovery-on").hidden = !key || (busy && !failure);
     find("back-up").hidden = Boolean(key);
     const state = busy ? "Saving the backup…" : `Recovery is ${key ? "on" : "off"}.`;
-    find("recovery-state").textContent = failure ? `The backup has failed: ${failure}` : state;
+    find("recovery-state").textContent = failure ? describeFailure(failure, key) : state;
+    // The device has repeated the call whose error this shows.
+    if (!failure && !busy) find("recovery").querySelector("[role=alert]")?.replaceChildren();
     // A user who turns recovery off later knows of it.
     if (key) localStorage.setItem(offerKey, "yes");
     const isLinked = await messenger.isLinked();
+    const cause = (key && isLinked && failure) || "";
+    if (find("backup-failure").textContent !== cause) find("backup-failure").textContent = cause;
+    find("backup-notice").hidden = !cause;
     find("recovery-offer").hidden = !isLinked || localStorage.getItem(offerKey) !== null;
   });
   const backUp = () => whileDisabled("back-up", () => createKey(messenger).finally(update));
@@ -61,6 +67,12 @@ function startBackup({ messenger, name, signOutSteps }) {
     if (await ask("Turn recovery off?", effect, "Delete the backup"))
       await messenger.deleteBackup().finally(update);
   });
+}
+
+/** @param {string} failure @param {string} key */
+function describeFailure(failure, key) {
+  const effect = key && " Until it succeeds, this key may not bring your conversations back.";
+  return `The backup has failed: ${failure}.${effect}`;
 }
 
 /** @param {Messenger} messenger */

@@ -13,14 +13,38 @@ import { VoiceRecorder } from "./voice_recorder.js";
  * @property {string} text
  * @property {Message} [quoted]
  * @property {File[]} [files]
+ * @property {string[]} [lostFiles] The names of the files that a reload has dropped.
  * @property {{message: Message, text: string}} [edit] It hides the text and the quote until it ends.
+ */
+
+/**
+ * What a reload keeps beside the text. Messages are only named, so that a deleted one leaves no copy.
+ * @typedef {object} StoredContext
+ * @property {{from: string, id: string}} [quoted]
+ * @property {{id: string, text: string}} [edit]
+ * @property {string[]} [fileNames]
  */
 
 /** Safari ends the composition of a character before its Enter, which has this code. */
 const COMPOSING_KEY_CODE = 229;
 const field = find("message", "textarea");
 
-/** The text box, with a draft for each conversation. The texts survive a reload of the tab. */
+/**
+ * Returns no entry for an empty draft.
+ * @param {string} user @param {Draft} draft @returns {[string, string, StoredContext][]}
+ */
+function toStoredDraft(user, { text, quoted, edit, files = [], lostFiles = [] }) {
+  const fileNames = [...lostFiles, ...files.map(({ name }) => name)];
+  if (!text && !quoted && !edit && fileNames.length === 0) return [];
+  const context = {
+    quoted: quoted && { from: quoted.from, id: quoted.id },
+    edit: edit && { id: edit.message.id, text: edit.text },
+    fileNames,
+  };
+  return [[user, text, context]];
+}
+
+/** The text box, with a draft for each conversation. A reload of the tab keeps all but files. */
 export class Composer {
   #session;
   #uploads;
@@ -34,7 +58,7 @@ export class Composer {
     this.#session = session;
     uploads.onReturn = (to, caption, file) =>
       this.#takeBack(this.#draftFor(to), caption, file ? [file] : []);
-    this.#keepTexts(`drafts of ${session.name}`);
+    this.#keepDrafts(`drafts of ${session.name}`);
     session.onOpen(() => {
       void this.#recorder.stop();
       // The user may write first, and then choose the recipient.
@@ -57,6 +81,7 @@ export class Composer {
     );
     onSubmit("composer", () => this.#submit());
     onClick("cancel-context", () => this.#cancelContext());
+    onClick("forget-files", () => this.#change({ lostFiles: [] }));
     field.addEventListener("input", () => {
       (this.#draft.edit ?? this.#draft).text = field.value;
       const { messenger, recipient } = session;
@@ -94,13 +119,16 @@ export class Composer {
   }
 
   /** @param {string} key */
-  #keepTexts(key) {
-    /** @type {[string, string][]} */
+  #keepDrafts(key) {
+    /** @type {[string, string, StoredContext?][]} */
     const stored = JSON.parse(sessionStorage.getItem(key) ?? "[]");
-    for (const [user, text] of stored) this.#drafts.set(user, { text });
+    for (const [user, text, context = {}] of stored) {
+      this.#drafts.set(user, { text, lostFiles: context.fileNames });
+      this.#loadContext(this.#draftFor(user), context).catch(showError);
+    }
     const store = () => {
-      const texts = [...this.#drafts].flatMap(([user, { text }]) => (text ? [[user, text]] : []));
-      if (texts.length > 0) sessionStorage.setItem(key, JSON.stringify(texts));
+      const drafts = [...this.#drafts].flatMap(([user, draft]) => toStoredDraft(user, draft));
+      if (drafts.length > 0) sessionStorage.setItem(key, JSON.stringify(drafts));
       else sessionStorage.removeItem(key);
     };
     addEventListener("pagehide", store);
@@ -109,6 +137,16 @@ export class Composer {
       this.#drafts.clear();
       store();
     });
+  }
+
+  /** @param {Draft} draft @param {StoredContext} context */
+  async #loadContext(draft, { quoted, edit }) {
+    const { messenger } = this.#session;
+    const original = quoted && (await messenger.message(quoted.from, quoted.id));
+    const edited = edit && (await messenger.message(messenger.user, edit.id));
+    if (original && !original.deleted) draft.quoted ??= original;
+    if (edited && !edited.deleted) draft.edit ??= { message: edited, text: edit.text };
+    this.#render();
   }
 
   /** @param {Partial<Draft>} changes */
@@ -142,12 +180,13 @@ export class Composer {
   /** @param {Draft} draft @param {File[]} files */
   #attach(draft, files) {
     draft.files = [...(draft.files ?? []), ...files];
+    draft.lostFiles = draft.lostFiles?.filter((name) => files.every((it) => it.name !== name));
     this.#render();
     if (!touchScreen.matches && draft === this.#draft) field.focus();
   }
 
   #render() {
-    const { quoted, edit, files = [] } = this.#draft;
+    const { quoted, edit, files = [], lostFiles = [] } = this.#draft;
     const { text } = edit ?? this.#draft;
     if (field.value !== text) field.value = text;
     const subject = edit?.message ?? quoted;
@@ -158,6 +197,9 @@ export class Composer {
         ? `Reply to ${isolate(quoted.from)}`
         : "";
     find("context-text").textContent = subject ? summarize(subject) : "";
+    find("lost-files").hidden = lostFiles.length === 0;
+    find("lost-files-text").textContent =
+      `The reload has not kept your files. Attach them again: ${lostFiles.map(isolate).join(", ")}`;
     showFiles(files, this.#session.messenger, (removed) =>
       this.#change({ files: files.filter((file) => file !== removed) }),
     );
@@ -186,7 +228,7 @@ export class Composer {
     const { quoted, files = [] } = draft;
     const text = field.value;
     if (!text.trim() && files.length === 0) return;
-    this.#change({ text: "", quoted: undefined, files: [] });
+    this.#change({ text: "", quoted: undefined, files: [], lostFiles: [] });
     const details = quoted && { reply: { user: quoted.from, id: quoted.id } };
     // All files are stored at once, because the page may close at any time.
     const stored = files.map((file, at) =>

@@ -1,8 +1,16 @@
-/** Blocks and reports the user of the open conversation. */
+/** Blocks and reports the user of the open conversation, and lists the blocked users. */
 /** @import { Message } from "../client/index.js" */
 /** @import { Session } from "../session.js" */
 import { summarize } from "../format.js";
-import { create, find, onClick, openDialog, showingErrors, showNotice } from "../page.js";
+import {
+  create,
+  createButton,
+  find,
+  onClick,
+  openDialog,
+  showingErrors,
+  showNotice,
+} from "../page.js";
 
 /** The messages that the dialog offers for a report. */
 const OFFERED_MAX = 20;
@@ -31,7 +39,30 @@ export function startBlocking(session) {
     await messenger.unblock(session.recipient);
     find("message").focus();
   });
+  startBlockedList(session);
   startReports(session);
+}
+
+/** A blocked user may have no conversation in which the block could be ended. @param {Session} session */
+function startBlockedList({ messenger }) {
+  const list = find("blocked-list");
+  const createItem = (/** @type {string} */ user) => {
+    const unblock = () => messenger.unblock(user).then(update);
+    const button = createButton({ ariaLabel: `Unblock ${user}` }, unblock, "Unblock");
+    return create("li", {}, create("bdi", { className: "grow line" }, user), button);
+  };
+  const update = showingErrors(async () => {
+    const { blocked } = await messenger.accessList();
+    const focused = list.querySelector(":focus")?.ariaLabel;
+    list.replaceChildren(...blocked.toSorted().map(createItem));
+    list.hidden = blocked.length === 0;
+    find("none-blocked").hidden = !list.hidden;
+    if (!focused) return;
+    const same = [...list.querySelectorAll("button")].find((it) => it.ariaLabel === focused);
+    (same ?? find("close-settings")).focus();
+  });
+  onClick("open-settings", update);
+  messenger.on("accessChanged", () => find("settings", "dialog").open && update());
 }
 
 /** @param {Session} session */

@@ -319,6 +319,13 @@ impl Server {
             }
             Request::ChangeAccess(item) => Response::ChangeAccess(self.change_blocks(&item)),
             Request::GetAccess(_) => Response::GetAccess(self.read_blocks(&from.user)),
+            Request::File(request)
+                if let Some(code) = self.storage_error
+                    && request.operation() != frames::file_request::Operation::ReadIndex =>
+            {
+                let code = code.into();
+                Response::Error(frames::Error { code, retry_after_ms: 2_000, ..<_>::default() })
+            }
             Request::File(request) => {
                 Response::File(self.answer_backup_request(&from.user, request))
             }

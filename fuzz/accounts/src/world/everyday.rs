@@ -48,6 +48,11 @@ impl World {
         self.oracle.observe(index, &mut self.devices[index]);
     }
 
+    /// Lets the storage of files fail with this error, or with `None` work again.
+    pub fn set_storage_error(&mut self, code: Option<switchboard_api::device::v1::error::Code>) {
+        self.server.storage_error = code;
+    }
+
     /// Sets the clock of a device back.
     pub fn set_clock_back(&mut self, index: DeviceIndex, ms: u32) {
         self.devices[index].clock_ahead_ms -= i64::from(ms);

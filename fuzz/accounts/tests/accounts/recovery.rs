@@ -1,8 +1,9 @@
 //! Backups, and devices that join with the recovery key.
 
 use switchboard_accounts::{DeviceIndex, World};
+use switchboard_api::device::v1::error::Code;
 use switchboard_core::{
-    messenger::{MessageBody, RecoveryError},
+    messenger::{MessageBody, MessageState, RecoveryError},
     runtime::{Call, ContentCall},
 };
 
@@ -111,4 +112,75 @@ fn parts_that_a_restore_could_not_read_stay_for_the_next_attempt() {
     }
     world.change(new, ContentCall::Restore(key));
     assert_eq!(world.texts(new, "bob"), ["a note"]);
+}
+
+/// Lets a minute pass without a new login, which would repeat all work at once.
+fn stay_connected_for_a_minute(world: &mut World, device: DeviceIndex) {
+    for _ in 0..60 {
+        world.stall(device, 1_000);
+        world.run();
+    }
+}
+
+#[test]
+fn a_failed_backup_names_its_cause_and_is_repeated_within_a_minute() {
+    for (code, cause) in [
+        (Code::Internal, RecoveryError::StorageFailed),
+        (Code::Unavailable, RecoveryError::Unavailable),
+        (Code::Invalid, RecoveryError::Refused),
+    ] {
+        let (mut world, _, bob) = quick_friends(1, 100);
+        world.set_storage_error(Some(code));
+        world.change(bob, ContentCall::BackUp { new_key: false });
+        stay_connected_for_a_minute(&mut world, bob);
+        assert_eq!(failure(&world, bob), Some(cause));
+
+        world.set_storage_error(None);
+        stay_connected_for_a_minute(&mut world, bob);
+        let status = world.state(bob).recovery_status();
+        assert_eq!(status.failure, None, "{cause}");
+        world.lose(bob);
+        let new = world.recover("bob", None, &status.key.unwrap());
+        assert_eq!(world.texts(new, "alice"), ["hello", "hi"]);
+    }
+}
+
+#[test]
+fn a_failed_deletion_of_the_backup_is_repeated() {
+    let (mut world, _, bob) = quick_friends(1, 100);
+    world.back_up(bob);
+    world.set_storage_error(Some(Code::Internal));
+    world.change(bob, ContentCall::DeleteBackup);
+    assert_eq!(failure(&world, bob), Some(RecoveryError::StorageFailed));
+    world.set_storage_error(None);
+    stay_connected_for_a_minute(&mut world, bob);
+    assert_eq!((failure(&world, bob), world.backup_parts().len()), (None, 0));
+}
+
+#[test]
+fn a_restored_device_learns_what_was_read_after_the_backup() {
+    use MessageState::{Read, ReadReported, Unread};
+    for is_sender_away in [false, true] {
+        let (mut world, alice, bob) = quick_friends(1, 100);
+        let key = world.back_up(bob);
+        world.send(alice, "bob", "read after the backup");
+        world.read(bob, "alice");
+        world.send(bob, "alice", "answered after the backup");
+        world.read(alice, "bob");
+        world.send(alice, "bob", "not read");
+        if is_sender_away {
+            world.disconnect(alice);
+        }
+        let new = world.recover("bob", None, &key);
+        world.connect(alice);
+        let list_states = |world: &World, device, user| {
+            Vec::from_iter(world.page(device, user).messages.iter().map(|it| it.state))
+        };
+        let expected = [ReadReported, Read, ReadReported, Read, Unread];
+        assert_eq!(list_states(&world, new, "alice"), expected, "{is_sender_away}");
+
+        world.read(new, "alice");
+        assert_eq!(list_states(&world, bob, "alice").last(), Some(&ReadReported));
+        assert_eq!(list_states(&world, alice, "bob").last(), Some(&Read));
+    }
 }

@@ -102,7 +102,7 @@ fn the_default_folder_takes_no_file_but_those_in_it_stay_readable() {
     let gateway = site.start_gateway("one", &[]);
     site.assert_fetched(&gateway, "old");
     expect_error(&site.send(&gateway, "new"), "set `attachments.directory`");
-    expect_error(&site.run_device("bob", &gateway, &["backup"]), "refused the backup");
+    expect_error(&site.run_device("bob", &gateway, &["backup"]), "storage for files has failed");
     wait_until("the operator sees the cause", || {
         let status = run(["cluster", "status", &store_flag(&site.store)]);
         text(&status.stderr).contains("`attachments.directory`")

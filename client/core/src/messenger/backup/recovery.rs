@@ -13,8 +13,9 @@ use switchboard_api::device::v1::{
 };
 
 use super::{
-    Backup, RecoveryError, check_response,
+    Backup,
     format::{BackupIndex, BackupSettings, has_index, key_version_of},
+    status::{RecoveryError, check_response},
 };
 use crate::{
     encryption::{Content, ContentKind, RecoveryKey, SignedDeviceList, UserKey, key_prefix},

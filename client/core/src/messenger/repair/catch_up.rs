@@ -84,6 +84,10 @@ struct MailboxMemory {
     /// ended early, and in the records of release 0.5.
     #[prost(uint64, tag = "13")]
     withheld_since_ms: u64,
+    /// True from a restore of this device until its next loss. Only then does it take over what the
+    /// user's other devices have read, because a program may handle each message on each device.
+    #[prost(bool, tag = "14")]
+    is_after_restore: bool,
 }
 
 /// How far this process has come with asking a user for heads, or with an answer.
@@ -203,7 +207,7 @@ impl CatchUp {
             if let Some((_, reason)) = reasons.iter().find(|(has_happened, _)| *has_happened) {
                 // The rest of the history may be lost too. Its messages are then requested.
                 account.stop_awaiting_history();
-                self.begin_after_loss(contacts, io);
+                self.begin_after_loss(false, contacts, io);
                 io.emit(MessengerEvent::CatchingUp { reason: (*reason).to_owned() });
             }
         }
@@ -218,8 +222,18 @@ impl CatchUp {
         self.memory.has_lost_messages
     }
 
+    pub(crate) fn is_after_restore(&self) -> bool {
+        self.memory.is_after_restore
+    }
+
     /// Like [`Self::begin`], and also asks each user whom this device meets later.
-    pub(crate) fn begin_after_loss(&mut self, contacts: &Contacts, io: &mut MessengerIo) {
+    pub(crate) fn begin_after_loss(
+        &mut self,
+        is_restore: bool,
+        contacts: &Contacts,
+        io: &mut MessengerIo,
+    ) {
+        self.memory.is_after_restore = is_restore;
         self.memory.has_lost_messages = true;
         self.begin(contacts, io);
     }

@@ -527,7 +527,7 @@ impl MessengerState {
         if self.recovery.advance(&mut self.backup, &self.account, &mut self.contacts, &mut self.io)
         {
             // Messages that came after the last backup are found like lost ones.
-            self.catch_up.begin_after_loss(&self.contacts, &mut self.io);
+            self.catch_up.begin_after_loss(true, &self.contacts, &mut self.io);
             self.continue_catch_up();
         }
     }

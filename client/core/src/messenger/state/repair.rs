@@ -3,7 +3,7 @@
 use super::MessengerState;
 use crate::{
     encryption::{
-        DeviceIdentity, EarlierMessages, Extension, Notice, Stamp, TimerStart, TimerStarts,
+        DeviceIdentity, EarlierMessages, Extension, Head, Notice, Stamp, TimerStart, TimerStarts,
         Withdrawal,
     },
     limits::IDS_PER_NOTICE_MAX,
@@ -11,7 +11,7 @@ use crate::{
         local_message::{LocalMessage, MessageKey, SendAttempt, StampedMessage},
         output::{DeviceAddress, MessengerOutput, RowTask},
         receiving::accept_timer_starts,
-        repair::{accept_heads, select_heads},
+        repair::{accept_heads, accept_progress, select_heads},
     },
 };
 
@@ -63,6 +63,9 @@ impl MessengerState {
             Some(Notice::Heads(heads)) => {
                 if is_own {
                     self.catch_up.record_own_answer(sender.device, io);
+                    if self.catch_up.is_after_restore() {
+                        accept_progress(&heads.progress, io);
+                    }
                 }
                 accept_heads(asker, heads.heads, contacts, io);
             }
@@ -127,6 +130,7 @@ impl MessengerState {
         heads: &[StampedMessage],
         failed_or_retried: &[StampedMessage],
         mut timer_starts: Vec<TimerStart>,
+        progress: Vec<Head>,
         now_ms: u64,
     ) -> MessengerOutput {
         self.call(now_ms, |this| {
@@ -138,7 +142,7 @@ impl MessengerState {
                 this.outbox.queue_notice(&asker.0, asker.1, notice, &this.io);
             }
             let heads = select_heads(asker, heads, failed_or_retried, &this.contacts, &this.io);
-            this.catch_up.answer(asker, &heads, &mut this.outbox, &this.io);
+            this.catch_up.answer(asker, &heads, progress, &mut this.outbox, &this.io);
             this.send_waiting(&asker.0);
             this.catch_up.continue_answers(&mut this.outbox, &mut this.io);
         })

@@ -69,10 +69,11 @@ impl CatchUp {
         &mut self,
         asker: &DeviceAddress,
         heads: &[Head],
+        progress: Vec<Head>,
         outbox: &mut Outbox,
         io: &MessengerIo,
     ) {
-        queue_heads(asker, heads, outbox, io);
+        queue_heads(asker, heads, progress, outbox, io);
         self.answers.insert(asker.clone(), AskProgress::Queued);
     }
 
@@ -102,7 +103,8 @@ impl CatchUp {
         let request =
             HeadsRequest { user: io.user().to_vec(), device: device.into(), asks_in_return: false };
         let asker = request.asker();
-        queue_heads(&asker, &heads.iter().map(to_head).collect::<Vec<_>>(), outbox, io);
+        let heads: Vec<_> = heads.iter().map(to_head).collect();
+        queue_heads(&asker, &heads, Vec::new(), outbox, io);
         // If this process ends first, the next one sends all heads.
         if self.memory.to_answer.iter().all(|it| it.asker() != asker) {
             self.memory.to_answer.push(request);
@@ -124,11 +126,13 @@ fn to_head(message: &LocalMessage) -> Head {
 fn queue_heads(
     (user, device): &DeviceAddress,
     heads: &[Head],
+    mut progress: Vec<Head>,
     outbox: &mut Outbox,
     io: &MessengerIo,
 ) {
     for heads in heads.chunks(HEADS_PER_NOTICE_MAX) {
-        outbox.queue_notice(user, *device, Notice::Heads(Heads { heads: heads.to_vec() }), io);
+        let heads = Heads { heads: heads.to_vec(), progress: std::mem::take(&mut progress) };
+        outbox.queue_notice(user, *device, Notice::Heads(heads), io);
     }
 }
 
