@@ -14,7 +14,9 @@ use crate::{
     limits::REPLICAS_PER_SHARD,
     list_ids,
     planner::{plan_round, plan_rounds},
-    room::{Bottleneck, CLEAR_GAIN_FACTOR, MemoryRoom, measure_disk_room, measure_room},
+    room::{
+        Bottleneck, CLEAR_GAIN_FACTOR, MemoryRoom, ShownBytes, measure_disk_room, measure_room,
+    },
     scale::{EQUAL_NODES_FACTOR, LoadScale},
     view::{PlacementView, Resource, Weighing},
 };
@@ -43,8 +45,11 @@ pub struct RoomChange {
 }
 
 impl RoomChange {
-    /// Compares the figures that an operator sees.
+    /// A change counts only if an operator sees it, and if it shows in whole MiB.
     fn direction(self) -> Ordering {
+        if ShownBytes(self.bytes_before).to_string() == ShownBytes(self.bytes_after).to_string() {
+            return Ordering::Equal;
+        }
         (self.bytes_after >> 20).cmp(&(self.bytes_before >> 20))
     }
 
@@ -54,12 +59,12 @@ impl RoomChange {
     }
 
     fn describe(self, subject: &str) -> String {
-        let before = self.bytes_before >> 20;
-        let after = self.bytes_after >> 20;
+        let before = ShownBytes(self.bytes_before);
+        let after = ShownBytes(self.bytes_after);
         match self.direction() {
-            Ordering::Greater => format!("{subject} rises from {before} to {after} MiB"),
-            Ordering::Equal => format!("{subject} stays at {after} MiB"),
-            Ordering::Less => format!("warning: {subject} falls from {before} to {after} MiB"),
+            Ordering::Greater => format!("{subject} rises from {before} to {after}"),
+            Ordering::Equal => format!("{subject} stays at {before}"),
+            Ordering::Less => format!("warning: {subject} falls from {before} to {after}"),
         }
     }
 }
@@ -134,8 +139,8 @@ fn explain_unused_room(
     (is_unused && !ReplicaLayout::new(end).is_near_limit()).then(|| {
         format!(
             "no node is near a limit, so the load counts more than the room. Once a node is half \
-             full, another rebalance raises the room to about {} MiB",
-            best_bytes >> 20
+             full, another rebalance raises the room to about {}",
+            ShownBytes(best_bytes)
         )
     })
 }

@@ -43,6 +43,18 @@ impl NodeRefusal {
     pub(crate) fn is_temporary(&self) -> bool {
         self.0.code() == Code::Unavailable
     }
+
+    /// True if the node that was asked as a leader is silent, does not lead, or has no majority.
+    pub(crate) fn is_from_lost_leader(&self) -> bool {
+        let Some(info) = self.0.get_details_error_info() else { return false };
+        let lost = [
+            reasons::NODE_UNREACHABLE,
+            reasons::OUTCOME_UNKNOWN,
+            reasons::NOT_LEADER,
+            reasons::NO_QUORUM,
+        ];
+        lost.contains(&info.reason.as_str()) && !is_unknown_peer_call(&self.0)
+    }
 }
 
 // Requests

@@ -369,7 +369,7 @@ impl NodeValues {
         let changes = loop {
             match self.watch_values(None, WatchFilter::Prefix(prefix.clone()), Vec::new()).await {
                 Err(error) if error.is_unavailable() && schedule.wait().await => {}
-                started => break started?,
+                started => break started.map_err(ValueCallError::after_retries)?,
             }
         };
         let to_event = |ChangedValue { change, value, .. }| {

@@ -8,6 +8,9 @@ use crate::{
     session::RespSession,
 };
 
+/// These only enclose the requests of a transaction. Counting them would halve the share of its keys.
+const TRANSACTION_BRACKETS: [&[u8]; 3] = [b"multi", b"exec", b"discard"];
+
 /// The sample is drawn among all words, so that only a sampled command has to be searched for keys.
 /// Each key is a request. The name stands for a command that has no key.
 #[inline]
@@ -19,6 +22,9 @@ pub(crate) fn sample_command(session: &RespSession, words: &[Bytes]) {
 
 #[cold]
 fn count_sample(session: &RespSession, words: &[Bytes], sampled: SampledItems) {
+    if TRANSACTION_BRACKETS.iter().any(|name| words[0].eq_ignore_ascii_case(name)) {
+        return;
+    }
     let keys = commands::locate_keys(words);
     let mut targets = Vec::new();
     for position in sampled.positions() {

@@ -8,6 +8,9 @@ const VERDICTS = {
   notice: "All is well",
 };
 
+/** Each button opens a plan. Only a rebalance is the plan that its problem asks for. */
+const REMEDY_LABELS = { rebalance: "Show the plan", abort_split: "Abort the split" };
+
 function showHeadline(severity, text, verdict) {
   find("headline").dataset.severity = severity;
   update(find("headline"), text);
@@ -44,7 +47,7 @@ export function showAttention({ attention, tolerance, store, nodes, shards, gate
       problem,
       element("p", {}, withCode(toSentence(remedy))),
       hint(manual),
-      action && actionButton("Show the plan", action),
+      action && actionButton(REMEDY_LABELS[action.type], action),
     );
   update(find("problems"), attention.map(item));
 }

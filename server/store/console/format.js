@@ -2,6 +2,13 @@
 
 const WHOLE = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const TWO_DIGITS = new Intl.NumberFormat("en", { maximumSignificantDigits: 2 });
+/** Rounds as the servers and the commands do, so that equal sizes look equal. */
+const TENTHS = new Intl.NumberFormat("en", {
+  minimumFractionDigits: 1,
+  maximumFractionDigits: 1,
+  roundingMode: "halfEven",
+  useGrouping: false,
+});
 const SECONDS_IN = { d: 86_400, h: 3_600, min: 60 };
 
 /** @param {number | null} value */
@@ -14,7 +21,7 @@ export const formatCount = (count, noun) =>
 export function formatBytes(bytes) {
   const power = Math.min(4, Math.floor(Math.log2(Math.max(bytes, 1)) / 10));
   const unit = ["B", "KiB", "MiB", "GiB", "TiB"][power];
-  return `${(bytes / 1024 ** power).toFixed(power === 0 ? 0 : 1)}\u00a0${unit}`;
+  return `${(power === 0 ? WHOLE : TENTHS).format(bytes / 1024 ** power)}\u00a0${unit}`;
 }
 
 /** @param {number | null} us */
@@ -36,17 +43,32 @@ export function formatTime(unixMs) {
   return day === new Date().toLocaleDateString("sv") ? time : `${day} ${time}`;
 }
 
+const hex = (character) => character.codePointAt(0).toString(16).padStart(2, "0");
+const escapeCharacter = (character) => `\\u{${character.codePointAt(0).toString(16)}}`;
+
+/** Percent-encodes each byte. @param {string} base64 */
+export const encodeBytes = (base64) => atob(base64).replace(/./gs, (byte) => `%${hex(byte)}`);
+
 /**
  * Bytes of a user, which the API gives as text or else in base64. Characters that could hide or
- * reorder others are escaped.
+ * reorder others are escaped, and so are the bytes that are not printable ASCII.
  * @param {string | undefined} text
  * @param {string | undefined} base64
  */
 export function formatData(text, base64) {
-  const hex = (character) => character.codePointAt(0).toString(16);
-  if (text !== undefined) return text.replace(/[\p{Cc}\p{Bidi_C}]/gu, (it) => `\\u{${hex(it)}}`);
-  return [...atob(base64)].map((byte) => `\\x${hex(byte).padStart(2, "0")}`).join("");
+  if (text !== undefined) return text.replace(/[\p{Cc}\p{Bidi_C}]/gu, escapeCharacter);
+  return atob(base64).replace(/[^ -~]|\\/g, (byte) => (byte === "\\" ? "\\\\" : `\\x${hex(byte)}`));
 }
+
+/**
+ * Like `formatData`, for a key or an id. It also shows the spaces that a reader would miss.
+ * @param {string | undefined} text
+ * @param {string} [base64]
+ */
+export const formatName = (text, base64) =>
+  formatData(text, base64)
+    .replace(/^ +| +$| {2,}/g, (spaces) => "␣".repeat(spaces.length))
+    .replace(/[^\S ]|[\u00ad\u200b\u2060]/g, escapeCharacter);
 
 /** Makes a sentence of a message of the server. */
 export const toSentence = (text) =>

@@ -1,7 +1,14 @@
 /** Finding keys by prefix, and showing or deleting one. */
 import { request } from "./api.js";
 import { element, failure, find, hint, scopeHint, table, update } from "./dom.js";
-import { formatBytes, formatCount, formatData, formatDuration } from "./format.js";
+import {
+  formatBytes,
+  formatCount,
+  formatData,
+  formatDuration,
+  formatName,
+  formatTime,
+} from "./format.js";
 
 /**
  * @typedef {{key?: string, key_base64?: string}} KeyName
@@ -14,6 +21,13 @@ import { formatBytes, formatCount, formatData, formatDuration } from "./format.j
  * @typedef {FoundKey & ShownText & {fields?: ShownField[], complete: boolean}} ShownValue
  */
 
+/** The namespaces that are the databases 0 to 15 of the Redis port. */
+const REDIS_NAMESPACE = /^([1-9]|1[0-5])?$/;
+const SEARCH_ADVICE =
+  "Each namespace and each user has its own keys. For Redis databases 1 to 15, enter the number as the namespace.";
+
+/** @type {() => {scopes: string[], now_ms: number}} */
+let getOverview;
 /** The latest search. Answers to earlier ones are ignored. @type {KeySearch} */
 let search = { prefix: "", namespace: "", user: "" };
 /** What the table shows. @type {KeyPage} */
@@ -22,7 +36,7 @@ let page = { keys: [] };
 let selected = null;
 
 const nameOf = (/** @type {KeyName} */ { key, key_base64 }) =>
-  formatData(key, key_base64) || "(the empty key)";
+  formatName(key, key_base64) || "(the empty key)";
 
 /** @param {FoundKey} found @param {number} at */
 function keyRow(found, at) {
@@ -43,27 +57,43 @@ function keyRow(found, at) {
 
 const hasNextPage = () => (page.after ?? page.after_base64) !== undefined;
 
+/** @param {string} text */
+const quote = (text) => ["“", element("bdi", {}, formatName(text)), "”"];
+
+/** Says what was looked for, because a slip in any field finds nothing. @param {KeySearch} asked */
+function describeSearch({ prefix, namespace, user }) {
+  const place = namespace ? ["namespace ", quote(namespace)] : "the default namespace";
+  const database = REDIS_NAMESPACE.test(namespace) && ` (Redis database ${namespace || 0})`;
+  return [
+    prefix && [" with the prefix ", quote(prefix)],
+    [" in ", place],
+    user ? [" of user ", quote(user)] : database,
+  ];
+}
+
 /** @param {KeySearch} next */
 async function findKeys(next) {
   search = next;
   update(find("keys-status"), "Searching…");
   let content;
-  let status = "";
+  let status;
   try {
     const found = await request("cluster/keys/find", { body: next });
     if (search !== next) return;
     page = found;
-    status = `${formatCount(page.keys.length, "key")}${hasNextPage() ? " on this page" : ""}`;
+    const isPart = hasNextPage() || (next.after ?? next.after_base64) !== undefined;
+    const count = `${formatCount(page.keys.length, "key")}${isPart ? " on this page" : ""}`;
+    status = [count, describeSearch(next), `, as of ${formatTime(getOverview().now_ms)}`];
     const rows = table(["Key", "Kind", "#Size", "#Lifetime", "#Action"], page.keys.map(keyRow));
     content = [
-      page.keys.length > 0 && element("div.scroller", {}, rows),
+      page.keys.length > 0 ? element("div.scroller", {}, rows) : hint(SEARCH_ADVICE),
       hasNextPage() && element("p.buttons", {}, element("button", { value: "Next" }, "Next page")),
     ];
   } catch (error) {
     if (search !== next) return;
     content = failure(/** @type {Error} */ (error));
   }
-  update(find("keys-status"), status || false);
+  update(find("keys-status"), status);
   update(find("keys"), content);
   find("keys").firstElementChild?.scrollTo(0, 0);
 }
@@ -73,7 +103,7 @@ function describeValue({ kind, text, text_base64, fields, complete, bytes }) {
   // A value keeps its lines.
   const lines = text?.split("\n").map((line) => formatData(line, undefined));
   const row = (/** @type {ShownField} */ field) => [
-    element("bdi", {}, formatData(field.name, field.name_base64)),
+    element("bdi", {}, formatName(field.name, field.name_base64)),
     element("bdi", {}, formatData(field.text, field.text_base64)),
   ];
   const content = fields
@@ -95,7 +125,13 @@ function openDialog({ key, key_base64 }, asksToDelete) {
   /** @type {HTMLDialogElement} */ (find("key-dialog")).showModal();
 }
 
-/** @param {string} route @param {(answer: ShownValue) => unknown} describe */
+/** @param {{deleted: boolean}} answer */
+const describeDeletion = ({ deleted }) =>
+  deleted
+    ? element("p", {}, "The key is deleted.")
+    : element("p.warning", {}, "Nothing was deleted: the key has expired, or was deleted before.");
+
+/** @template Answer @param {string} route @param {(answer: Answer) => unknown} describe */
 async function askForSelected(route, describe) {
   const asked = selected;
   const body = { ...asked, namespace: search.namespace, user: search.user };
@@ -103,8 +139,9 @@ async function askForSelected(route, describe) {
   if (selected === asked) update(find("key-content"), content);
 }
 
-/** @param {() => {scopes: string[]}} getOverview */
-export function setUpKeys(getOverview) {
+/** @param {typeof getOverview} overviewGetter */
+export function setUpKeys(overviewGetter) {
+  getOverview = overviewGetter;
   const dialog = /** @type {HTMLDialogElement} */ (find("key-dialog"));
   find("find-keys").addEventListener("submit", (event) => {
     event.preventDefault();
@@ -128,7 +165,7 @@ export function setUpKeys(getOverview) {
   find("key-delete").addEventListener("click", async () => {
     find("key-close").focus();
     find("key-delete").hidden = true;
-    await askForSelected("delete", () => element("p", {}, "The key is deleted."));
+    await askForSelected("delete", describeDeletion);
     findKeys({ ...search });
   });
   find("key-close").addEventListener("click", () => dialog.close());

@@ -1,11 +1,12 @@
 /** What is busy: shards, keys, users and clients, and the slowest calls. */
 import { request } from "./api.js";
 import { element, failure, find, hint, scopeHint, table, update } from "./dom.js";
-import { formatData, formatLatency, formatNumber, formatTime } from "./format.js";
+import { formatData, formatLatency, formatName, formatNumber, formatTime, sum } from "./format.js";
 
 /** Each request asks every node. */
 const LOAD_PAUSE_MS = 2_000;
 const ROWS_MAX = 5;
+const FIGURE_COLUMNS = ["#Requests", "#Share"];
 
 /**
  * @typedef {object} Target
@@ -26,7 +27,7 @@ const ROWS_MAX = 5;
  *
  * @typedef {object} Load
  * @property {number} requests
- * @property {{shard: number, requests_per_second: number}[]} shards
+ * @property {{shard: number, requests: number}[]} shards
  * @property {BusyTarget[] | null} keys
  * @property {BusyTarget[] | null} users
  * @property {Client[]} clients
@@ -38,7 +39,7 @@ let nextRequestAt = 0;
 
 /** @param {string | undefined} text @param {string | undefined} base64 */
 const nameOf = (text, base64) =>
-  text === undefined && base64 === undefined ? "" : formatData(text, base64);
+  text === undefined && base64 === undefined ? "" : formatName(text, base64);
 
 /** @param {(string | false | null)[]} parts */
 function details(...parts) {
@@ -81,45 +82,47 @@ const part = (title, columns, rows) =>
 /** @param {string} title @param {string} scope */
 const hiddenPart = (title, scope) => element("div", {}, element("h3", {}, title), scopeHint(scope));
 
+/** @param {number} requests @param {number} total */
+const percent = (requests, total) => `${formatNumber((100 * requests) / total)}%`;
+
+/** The cells of `FIGURE_COLUMNS`. @param {number} requests @param {number} total */
+const figures = (requests, total) => [
+  formatNumber(requests),
+  bar(requests / total, percent(requests, total)),
+];
+
 /** @param {Load} load */
 function shardsPart({ shards }) {
-  const busiest = shards.toSorted((a, b) => b.requests_per_second - a.requests_per_second);
-  const most = Math.max(1, busiest[0]?.requests_per_second ?? 0);
-  const rows = busiest.map(({ shard, requests_per_second: rate }) => [
-    shard,
-    bar(rate / most, formatNumber(rate)),
-  ]);
-  return part("Busiest shards", ["Shard", "#Requests a second"], rows);
+  // A request without a key or a user belongs to no shard.
+  const total = sum(shards.map((shard) => shard.requests));
+  const busiest = shards.toSorted((a, b) => b.requests - a.requests);
+  const rows = busiest.map(({ shard, requests }) => [shard, ...figures(requests, total)]);
+  return part("Busiest shards", ["Shard", ...FIGURE_COLUMNS], rows);
 }
 
 /** @param {Load} load */
 function busiestParts({ requests: total, keys, users, clients }) {
-  const percent = (/** @type {number} */ requests) => `${formatNumber((100 * requests) / total)}%`;
-  const figures = (/** @type {number} */ requests) => [
-    formatNumber(requests),
-    bar(requests / total, percent(requests)),
-  ];
   const targetRow = (/** @type {BusyTarget} */ target) => [
     describeTarget(target, `shard ${target.shard}`),
-    ...figures(target.requests),
+    ...figures(target.requests, total),
   ];
   const clientRow = (/** @type {Client} */ client) => {
     const busiest = client.busiest_connection;
     const connection =
-      busiest && `${percent(busiest.requests)} from ${busiest.address} at node ${busiest.node}`;
+      busiest &&
+      `${percent(busiest.requests, total)} from ${busiest.address} at node ${busiest.node}`;
     return [
       [element("bdi", {}, nameClient(client, client.host)), details(connection)],
-      ...figures(client.requests),
+      ...figures(client.requests, total),
     ];
   };
-  const columns = ["#Requests", "#Share"];
   return [
     keys
-      ? part("Busiest keys", ["Key", ...columns], keys.map(targetRow))
+      ? part("Busiest keys", ["Key", ...FIGURE_COLUMNS], keys.map(targetRow))
       : hiddenPart("Busiest keys", "values"),
-    part("Busiest clients", ["Client", ...columns], clients.map(clientRow)),
+    part("Busiest clients", ["Client", ...FIGURE_COLUMNS], clients.map(clientRow)),
     users
-      ? users.length > 0 && part("Busiest users", ["User", ...columns], users.map(targetRow))
+      ? users.length > 0 && part("Busiest users", ["User", ...FIGURE_COLUMNS], users.map(targetRow))
       : hiddenPart("Busiest users", "users:read"),
   ];
 }

@@ -2,7 +2,15 @@
 import { accessTables } from "./access.js";
 import { request } from "./api.js";
 import { element, failure, find, hint, scopeHint, table, update, withCode } from "./dom.js";
-import { formatBytes, formatCount, formatData, formatDuration, formatNumber } from "./format.js";
+import {
+  encodeBytes,
+  formatBytes,
+  formatCount,
+  formatDuration,
+  formatName,
+  formatNumber,
+  formatTime,
+} from "./format.js";
 
 /** A search may read every user, so it is repeated less often than the overview. */
 const MAILBOXES_PAUSE_MS = 10_000;
@@ -13,8 +21,8 @@ let lookUps = 0;
 
 /** Returns a user id for a path, and for people. An id is any bytes. */
 function describeId({ user, user_base64 }) {
-  const text = formatData(user, user_base64);
-  return { text, path: user === undefined ? text.replaceAll("\\x", "%") : encodeURIComponent(user) };
+  const path = user === undefined ? encodeBytes(user_base64) : encodeURIComponent(user);
+  return { text: formatName(user, user_base64), path };
 }
 
 function mailboxTable({ mailboxes, shards_missing }, nowMs) {
@@ -68,27 +76,31 @@ function userTable(user, { shards, now_ms, scopes }) {
   const isUnused = user.messages === 0 && user.devices.every((device) => !device.last_seen_ms);
   return [
     element("h3", {}, element("bdi", {}, describeId(user).text)),
-    hint(`shard ${user.shard}`, leader && `, led by node ${leader}`),
+    hint(`shard ${user.shard}`, leader && `, led by node ${leader}`, `, as of ${formatTime(now_ms)}`),
     isUnused && !user.connected && user.devices.length === 1
       ? hint("This user has no session and no waiting messages.")
       : table(columns, user.devices.map(row)),
   ];
 }
 
-async function loadUser(path, overview) {
+async function loadUser(path, getOverview) {
   const showAccess = (access) => accessTables(access, (entry) => describeId(entry).text);
   const access = request(`users/${path}/access`).then(showAccess, failure);
-  return [userTable(await request(`users/${path}`), overview), await access];
+  const user = await request(`users/${path}`);
+  // The leader and the time may have changed while the request has waited for an election.
+  return [userTable(user, getOverview()), await access];
 }
 
-async function showUser(path, overview) {
-  if (!overview.scopes.includes("users:read")) return update(find("found"), scopeHint("users:read"));
+async function showUser(path, getOverview) {
+  if (!getOverview().scopes.includes("users:read")) {
+    return update(find("found"), scopeHint("users:read"));
+  }
   const lookUp = ++lookUps;
   update(find("found"), hint("Searching…"));
   // Browsers remove these from a path, even if they are percent-encoded.
   const shown = [".", ".."].includes(path)
     ? hint(withCode(`A browser cannot ask for this id: use \`switchboard mailbox stat ${path}\`.`))
-    : await loadUser(path, overview).catch(failure);
+    : await loadUser(path, getOverview).catch(failure);
   if (lookUp !== lookUps) return;
   update(find("found"), shown);
   find("found").scrollIntoView({ block: "nearest" });
@@ -97,17 +109,17 @@ async function showUser(path, overview) {
 export function setUpUsers(getOverview) {
   find("find").addEventListener("submit", (event) => {
     event.preventDefault();
-    showUser(encodeURIComponent(find("user").value.toWellFormed()), getOverview());
+    showUser(encodeURIComponent(find("user").value.toWellFormed()), getOverview);
   });
   find("mailboxes").addEventListener("click", ({ target }) => {
     const path = target.closest("[data-user]")?.dataset.user;
-    if (path) showUser(path, getOverview());
+    if (path) showUser(path, getOverview);
   });
   find("found").addEventListener("click", ({ target }) => {
     const { user, device } = target.closest("[data-device]")?.dataset ?? {};
     if (!device || !confirm(`Log device ${device} out, and delete its waiting messages?`)) return;
     request(`users/${user}/devices/${device}`, { method: "DELETE" }).then(
-      () => showUser(user, getOverview()),
+      () => showUser(user, getOverview),
       (error) => update(find("found"), failure(error)),
     );
   });

@@ -32,7 +32,11 @@ pub fn load_json(report: &v1::LoadReport, visible: VisibleSecrets) -> Value {
 }
 
 fn shard_json(load: &v1::ShardLoad) -> Value {
-    json!({ "shard": load.shard, "requests_per_second": load.requests_per_second })
+    json!({
+        "shard": load.shard,
+        "requests": load.requests,
+        "requests_per_second": load.requests_per_second,
+    })
 }
 
 /// All keys and users of a report pass through this function.

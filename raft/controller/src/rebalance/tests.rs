@@ -81,8 +81,8 @@ fn a_small_node_takes_no_room_away() {
     let plan = rebalance(&mut sized_cluster(&[1280, 1280, 1280, 42], "", &[0; 8]));
     assert!(plan.rounds.is_empty() && plan.obstacles.is_empty() && plan.split.is_none());
     let expected = [
-        "the room in memory stays at 1280 MiB",
-        "nodes 1, 2 and 3 limit the room: the smallest of them has memory for 1280 MiB of data",
+        "the room in memory stays at 1.2 GiB",
+        "nodes 1, 2 and 3 limit the room: the smallest of them has memory for 1.2 GiB of data",
         "a replica on node 4 would add no room, so none goes there",
     ];
     assert_eq!(plan.remarks, expected);
@@ -94,7 +94,7 @@ fn an_empty_cluster_is_spread_by_the_sizes_of_its_nodes() {
     let plan = rebalance(&mut view);
     assert_eq!(count_replicas(&view), [16, 16, 16, 8, 4]);
     assert_eq!(plan.rounds.concat().len(), 12);
-    assert_eq!(plan.remarks[0], "the room in memory rises from 400 to 500 MiB");
+    assert_eq!(plan.remarks[0], "the room in memory rises from 400.0 MiB to 500.0 MiB");
 }
 
 #[test]
@@ -105,8 +105,8 @@ fn the_nodes_of_a_large_shard_are_relieved_but_only_on_request() {
     let plan = rebalance(&mut view);
     assert_eq!(list_used_mib(&view), [63, 49, 63, 49, 63, 49]);
     assert_eq!(plan.rounds.concat().len(), 9);
-    assert_eq!(plan.remarks[0], "the room in memory rises from 113 to 151 MiB");
-    assert!(plan.remarks[1].starts_with("shard 0 limits the room: it has 63 MiB"));
+    assert_eq!(plan.remarks[0], "the room in memory rises from 113.3 MiB to 151.1 MiB");
+    assert!(plan.remarks[1].starts_with("shard 0 limits the room: it has 63.0 MiB"));
 }
 
 #[test]
@@ -160,19 +160,19 @@ fn zones_come_before_room() {
     let mut view = sized_cluster(&[1000, 1000, 1000, 100], "aabc", &[0; 4]);
     let plan = rebalance(&mut view);
     assert_eq!(count_replicas(&view), [2, 2, 4, 4]);
-    assert_eq!(plan.remarks[0], "warning: the room in memory falls from 1000 to 100 MiB");
+    assert_eq!(plan.remarks[0], "warning: the room in memory falls from 1000.0 MiB to 100.0 MiB");
 }
 
 #[test]
 fn the_zone_that_needs_a_node_is_named() {
     let plan = rebalance(&mut sized_cluster(&[100; 5], "abcab", &[0; 8]));
-    assert_eq!(plan.remarks[0], "the room in memory stays at 100 MiB");
+    assert_eq!(plan.remarks[0], "the room in memory stays at 100.0 MiB");
     assert!(plan.remarks[1].starts_with("zone `c` limits the room"), "{:?}", plan.remarks);
     assert_eq!(plan.split, None);
     let plan = rebalance(&mut sized_cluster(&[100; 4], "abca", &[0; 8]));
     assert!(plan.remarks[1].starts_with("zones `b` and `c` limit the room"), "{:?}", plan.remarks);
     let plan = rebalance(&mut sized_cluster(&[100; 5], "abcde", &[0; 8]));
-    assert_eq!(plan.remarks[0], "the room in memory rises from 100 to 160 MiB");
+    assert_eq!(plan.remarks[0], "the room in memory rises from 100.0 MiB to 160.0 MiB");
 }
 
 #[test]
@@ -180,7 +180,7 @@ fn a_setting_that_limits_the_room_is_named() {
     let mut view = sized_cluster(&[1000; 6], "", &[0; 2]);
     configure_limit(&mut view, 500);
     let plan = rebalance(&mut view);
-    assert_eq!(plan.remarks[0], "the room in memory stays at 500 MiB");
+    assert_eq!(plan.remarks[0], "the room in memory stays at 500.0 MiB");
     assert!(plan.remarks[1].contains("`limits.value_memory_bytes_max` limits the room"));
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use switchboard_api::{reasons, v1};
 use switchboard_controller::{
-    MoveStepReport, PlacementView, RebalancePlan, SplitAdvice, checks, plan_rebalance,
+    MoveStepReport, PlacementView, RebalancePlan, ShownBytes, SplitAdvice, checks, plan_rebalance,
 };
 use switchboard_engine::{
     CommandStatus,
@@ -223,9 +223,9 @@ impl Placement {
         let advice = match split.room_bytes {
             None => format!("there are too few shards to give every node a replica: {steps}"),
             Some(bytes) => format!(
-                "on these nodes, only a split would give more room, up to {} MiB: {steps}. A split \
+                "on these nodes, only a split would give more room, up to {}: {steps}. A split \
                  does not divide the data of one user or hash tag",
-                bytes >> 20
+                ShownBytes(bytes)
             ),
         };
         let advice = format!("{advice}. Shards cannot be merged afterwards");

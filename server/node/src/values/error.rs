@@ -45,6 +45,15 @@ impl ValueCallError {
             _ => false,
         }
     }
+
+    /// The error of a read that has waited in vain for an election. The last attempt has gone to
+    /// the last known leader, but what is missing is a majority, and not that node.
+    pub(crate) fn after_retries(self) -> Self {
+        match self {
+            Self::Refused(refusal) if refusal.is_from_lost_leader() => Self::NoLeader,
+            other => other,
+        }
+    }
 }
 
 impl From<ProposalFailure> for ValueCallError {

@@ -171,7 +171,7 @@ impl NodeValues {
                 };
                 match page {
                     Err(error) if error.is_unavailable() && schedule.wait().await => {}
-                    page => return page,
+                    page => return page.map_err(ValueCallError::after_retries),
                 }
             }
         })

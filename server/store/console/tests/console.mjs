@@ -41,8 +41,11 @@ export async function createSignInFragment(id) {
 export async function redis(id, ...commands) {
   const [host, port] = node(id).resp.split(":");
   const socket = connect(Number(port), host);
-  const word = (text) => `$${Buffer.byteLength(text)}\r\n${text}\r\n`;
-  for (const words of [...commands, ["QUIT"]]) socket.write(`*${words.length}\r\n${words.map(word).join("")}`);
+  const word = (data) => [`$${Buffer.byteLength(data)}\r\n`, data, "\r\n"];
+  for (const words of [...commands, ["QUIT"]]) {
+    const parts = [`*${words.length}\r\n`, ...words.flatMap(word)];
+    socket.write(Buffer.concat(parts.map((part) => Buffer.from(part))));
+  }
   assert.doesNotMatch(Buffer.concat(await socket.toArray()).toString(), /^-/m);
 }
 

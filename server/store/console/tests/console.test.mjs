@@ -53,7 +53,7 @@ test("on a phone, users are found, and their ids stay text", async () => {
       assert.equal((await fetch(`${node(2).url}v1/messages`, options)).status, 200);
     });
   // Few other mailboxes exist, so both are in the list.
-  const recipients = [{ to: MARKUP_USER }, { to_base64: "/wA=" }];
+  const recipients = [{ to: MARKUP_USER }, { to_base64: "/wAvYQ==" }];
   await Promise.all(recipients.flatMap((recipient) => Array(5).fill(recipient)).map(send));
 
   await switchboard("user", "block", "careful", MARKUP_USER);
@@ -68,11 +68,11 @@ test("on a phone, users are found, and their ids stay text", async () => {
       await found.getByText("Searching…").waitFor({ state: "hidden" });
       assert.match(await found.innerText(), pattern);
     });
-  await lookUp(() => phone.get("button", "\\xff\\x00").tap(), /\\xff\\x00\s+shard.*offline\s+5/s);
+  await lookUp(() => phone.get("button", "\\xff\\x00/a").tap(), /\\xff\\x00\/a\s+shard.*offline\s+5/s);
   await phone.get("button", MARKUP_USER).waitFor();
   for (const [user, pattern] of [
     [MARKUP_USER, /<img src=x onerror=alert\(1\)>\/\?#\s+shard \d.*offline\s+5/s],
-    ["nobody", /no session and no waiting messages/],
+    ["nobody ", /nobody␣\s+shard .*, as of .*\d\d:\d\d.*no session and no waiting messages/s],
     ["x".repeat(65), /64/],
     ["careful", /Only allowed users.*<img src=x \S+\s+blocked\s+Budgets × 3/s],
   ]) {
@@ -155,10 +155,13 @@ test("a page of another origin can neither read the cluster nor frame the consol
 test("a rebalance does what its plan has shown", async () => {
   await switchboard("node", "add", "4", node(4).address, "--zone", "rack-4");
   await local.waitForHeading("Node 4 has no replicas");
+  const bar = await local.get("figure", "Keys and memory").innerText();
+  const room = /of (\S+\s\S+) of memory/.exec(bar)[1].replace("\u00a0", " ");
   const offer = local.get("button", "Show the plan");
   const plan = await local.carryOut(offer, async () => (await local.tiles(4, ".").count()) > 0);
   const planned = [...plan.matchAll(/(\d)\s+node \d → node 4/g)].map((match) => match[1]);
   assert.equal(planned.length, 3, plan);
+  assert.ok(plan.includes(`The room in memory rises from ${room} to`), `${bar}\n${plan}`);
   const replicas = local.tiles(4, "leader|follower");
   await eventually(async () => assert.deepEqual(await replicas.allInnerTexts(), planned.sort()));
   await local.get("region", "Moves").waitFor({ state: "hidden" });
@@ -212,6 +215,8 @@ test("the console stays useful while nodes die", async () => {
   await survivor.waitForHeading("The meta group has no leader");
   await survivor.expect(survivor.get("region", "Gateways and chats"), /Connections are unknown/);
   await survivor.expect(survivor.get("region", "Events"), /Rebalance the cluster/);
+  await survivor.findKeys("");
+  await survivor.expect(survivor.get("region", "Keys"), /No leader of the value's shard has answered/);
   await survivor.checkAccessibility();
   await survivor.get("button", "Rebalance").click();
   await survivor.expect(survivor.dialog, /The meta group has no leader/);

@@ -73,14 +73,63 @@ test("on a phone, keys and values stay text, and a look and a deletion are audit
   await phone.page.close();
 });
 
+test("a search says what it has looked for, and when", async () => {
+  await redis(5, ["SELECT", "3"], ["SET", "cart:1 ", "x"]);
+  const keys = local.get("region", "Keys");
+  await local.findKeys("session: ");
+  await local.expect(
+    keys,
+    /0 keys with the prefix “session:␣” in the default namespace \(Redis database 0\), as of .*\d\d:\d\d.*databases 1 to 15/s,
+  );
+  await local.page.getByLabel("Namespace").fill("3");
+  await local.findKeys("cart");
+  await local.expect(keys, /1 key with .* in namespace “3” \(Redis database 3\).*cart:1␣/s);
+  await local.checkAccessibility();
+  await local.page.getByLabel("Namespace").fill("");
+});
+
+test("a binary value shows its printable bytes, and a second deletion says so", async () => {
+  await redis(5, ["SET", "pickle", Buffer.from("\x80\x04user\\anna\n", "latin1")]);
+  await local.findKeys("pickle");
+  await local.get("button", "Show: pickle").click();
+  await local.dialog.getByText(String.raw`\x80\x04user\\anna\x0a`, { exact: true }).waitFor();
+  await local.get("button", "Close").click();
+  await local.get("button", "Delete: pickle").click();
+  await redis(5, ["DEL", "pickle"]);
+  await local.get("button", "Delete the key").click();
+  await local.expect(local.dialog, /Nothing was deleted/);
+  await local.get("button", "Close").click();
+});
+
+test("the button of a running split says that it aborts the split", async () => {
+  const splitting = await Console.open(browser, LINK);
+  // A real split of so few keys may end between two looks of the console.
+  await splitting.page.route("**/cluster/overview", async (route) => {
+    const overview = await (await route.fetch()).json();
+    const problem = { severity: "notice", problem: "Shards are being split", remedy: "wait" };
+    overview.attention = [{ ...problem, manual: "", action: { type: "abort_split" } }];
+    await route.fulfill({ json: overview });
+  });
+  await splitting.get("button", "Abort the split").click();
+  await splitting.dialog.getByRole("heading", { name: "Abort the split" }).waitFor();
+  await splitting.page.unrouteAll({ behavior: "ignoreErrors" });
+  await splitting.page.close();
+});
+
 test("a hot key and a slow script are shown, and stay text", async () => {
   const script = "for i = 1, 2e7 do end";
-  await redis(5, ...Array(20_000).fill(["EXISTS", MARKUP]), ["EVAL", script, "1", "report"]);
+  const transaction = [["MULTI"], ["EXISTS", MARKUP], ["EXISTS", MARKUP], ["EXEC"]];
+  await redis(5, ...Array(10_000).fill(transaction).flat(), ["EVAL", script, "1", "report"]);
   const phone = await Console.open(browser, LINK, PHONE);
   for (const console of [local, phone]) {
     const load = console.get("region", "Load");
     await load.getByText(SHOWN_MARKUP).first().waitFor();
+    await console.expect(load, /Busiest keys.*?<img.*?\s(9\d|100)%.*Busiest clients/s);
     await console.expect(load, /Slowest calls.*eval.*report/s);
+    await console.expect(
+      load,
+      /Busiest shards\s+Shard\s+Requests\s+Share\s+\d+\s+[1-9][\d,]{5,}\s+100%/,
+    );
     await console.checkAccessibility();
   }
   await phone.page.close();

@@ -12,7 +12,7 @@ use switchboard_admin::{Admin, errors};
 use switchboard_api::{v1::ValueRef, validate};
 use switchboard_engine::{
     Expiry, Fields, SortedSet, ValueKind,
-    internal::{ValueKey, ValueOperation, WriteValue},
+    internal::{ValueKey, ValueOperation, ValueOutcome, WriteValue},
 };
 use switchboard_http::{
     ApiRequest, ApiResult, ProblemDetails, insert_bytes, required_bytes, text_or_base64,
@@ -81,8 +81,10 @@ pub(super) async fn delete(admin: Arc<Admin>, request: ApiRequest) -> ApiResult 
     let values = admin.values.clone();
     let write = WriteValue::new(key, ValueOperation::Delete, Expiry::Never);
     let deleted = async move { values.write_value(write).await.map_err(Status::from) };
-    let (_, record) = run_audited(&admin, request.caller, summary, deleted).await?;
-    Ok(audit_json(&record))
+    let (reply, record) = run_audited(&admin, request.caller, summary, deleted).await?;
+    let mut answer = audit_json(&record);
+    answer["deleted"] = (reply.outcome == ValueOutcome::Applied).into();
+    Ok(answer)
 }
 
 fn read_key(request: &ApiRequest) -> Result<ValueKey, ProblemDetails> {

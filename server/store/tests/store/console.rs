@@ -420,7 +420,9 @@ async fn keys_are_found_by_prefix_and_each_look_and_deletion_is_audited() {
     let name = json!({ "key_base64": hash["key_base64"] });
     let shown = call("show", name.clone(), "ShownValue").await;
     assert_eq!(shown["fields"], json!([{ "name": "<b>", "text_base64": "/g==" }]));
-    call("delete", name.clone(), "AuditRecord").await;
+    for had_value in [true, false] {
+        assert_eq!(call("delete", name.clone(), "AuditRecord").await["deleted"], had_value);
+    }
     assert_eq!(post(&operator, "keys/show", &name).await.status, 404);
 
     redis.call("ZADD limit 1.5 first").await;

@@ -77,6 +77,18 @@ async fn a_quiet_node_counts_each_key_and_user_of_every_interface() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_only_key_of_a_transaction_has_all_of_its_requests() {
+    let (_dir, store) = start_with(|_| {}).await;
+    let steps = ["MULTI", "INCR hits", "EXPIRE hits 60", "EXEC", "multi", "discard"];
+    RespClient::connect(&store).await.pipeline(steps.map(str::to_owned)).await;
+    let load = read_load(&sign_in(&store).await).await;
+    for counted in [&load, &load["keys"][0], &load["shards"][0]] {
+        assert_eq!(counted["requests"], 2, "{load}");
+    }
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_request_counts_once_in_a_cluster_and_a_silent_node_is_named() {
     let mut nodes = TestStores::start().await;
     let operator = sign_in(&nodes.stores[0]).await;

@@ -262,7 +262,8 @@ async fn the_alarm_on_memory_advises_the_rebalance_that_makes_room() {
     wait_for_limit(first, |bytes| bytes.abs_diff(SMALL_LIMIT) < 4).await;
     let mut client = RespClient::connect(first).await;
     assert!(fill(&mut client, 1_300).await < 1_300);
-    let advice = "With `switchboard shard rebalance`, the room in memory rises from 3 to 6 MiB";
+    let advice =
+        "With `switchboard shard rebalance`, the room in memory rises from 3.3 MiB to 6.6 MiB";
     wait_for_alarm(first, "memory", advice).await;
 
     let plan = rebalance(first).await;

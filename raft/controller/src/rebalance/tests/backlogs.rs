@@ -52,8 +52,8 @@ fn far_from_the_limits_replicas_are_spread_by_the_sizes_of_the_nodes() {
 #[test]
 fn a_plan_that_spreads_the_load_says_how_much_room_a_later_one_gives() {
     let plan = rebalance(&mut cluster_with_one_tag(&[2_000; 6], 20));
-    assert_eq!(plan.remarks[0], "the room in memory rises from 2000 to 2592 MiB");
-    assert!(plan.remarks[2].ends_with("raises the room to about 3500 MiB"), "{:?}", plan.remarks);
+    assert_eq!(plan.remarks[0], "the room in memory rises from 2.0 GiB to 2.5 GiB");
+    assert!(plan.remarks[2].ends_with("raises the room to about 3.4 GiB"), "{:?}", plan.remarks);
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn nodes_that_are_full_of_messages_are_relieved() {
     }
     let plan = rebalance(&mut view);
     assert_eq!(sum_mib(&view, Resource::Memory), [63, 49, 63, 49, 63, 49]);
-    assert_eq!(plan.remarks[0], "the room in memory rises from 113 to 151 MiB");
+    assert_eq!(plan.remarks[0], "the room in memory rises from 113.3 MiB to 151.1 MiB");
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn disks_that_are_full_of_bodies_are_relieved_and_have_their_own_room() {
     let plan = rebalance(&mut view);
     assert!(sum_mib(&view, Resource::Disk).iter().all(|mib| (320..=340).contains(mib)));
     assert_eq!(count_replicas(&view), [4; 6]);
-    let expected = "the room on disk rises from 1064 to 2000 MiB, and the disk of node 1 fills";
+    let expected = "the room on disk rises from 1.0 GiB to 2.0 GiB, and the disk of node 1 fills";
     assert!(plan.remarks[2].starts_with(expected), "{:?}", plan.remarks);
     assert!(rebalance(&mut view).rounds.is_empty());
 }
