@@ -9,6 +9,7 @@ mod drain;
 mod end_to_end;
 mod enqueue_one;
 mod enqueue_three;
+mod expired_values;
 mod failover;
 mod locate;
 mod logins;
@@ -67,6 +68,7 @@ pub const ROWS: &[ReportRow] = &[
     ReportRow { id: "C21", name: "grpc-values", measure: values_three::measure },
     ReportRow { id: "C22", name: "embedded-size", measure: values_size::measure },
     ReportRow { id: "C23", name: "web-traffic", measure: web_traffic::measure },
+    ReportRow { id: "C26", name: "expired-values", measure: expired_values::measure },
 ];
 
 /// Finds a row by its name or by its id.

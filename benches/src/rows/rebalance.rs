@@ -5,17 +5,17 @@
 //! moves to a fourth node, the leader is drained and the cluster rebalanced, and the shard splits in two.
 //! A step is measured for at least three seconds. The p99 at rest is the median of three such spans.
 
-mod traffic;
+pub(super) mod traffic;
 
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
-use self::traffic::{AnsweredRequest, SteadyTraffic, fill_keys};
+use self::traffic::{AnsweredRequest, SteadyTraffic, fill_keys, latency_ms};
 use super::values_redis::RESP_SETTINGS;
 use crate::deployment::StoreCluster;
 use crate::entry::{ReportEntry, cost};
-use crate::measure::{median, percentile};
+use crate::measure::median;
 use crate::run::BenchRun;
 use crate::slow_disk::SlowDisk;
 
@@ -65,8 +65,7 @@ impl MeasuredSpan {
     }
 
     fn latency_ms(&self, requests: &[AnsweredRequest], quantile: f64) -> f64 {
-        let own = requests.iter().filter(|it| (self.began_at..self.ended_at).contains(&it.due_at));
-        percentile(&mut Vec::from_iter(own.map(|it| it.latency)), quantile).as_secs_f64() * 1e3
+        latency_ms(requests, self.began_at..self.ended_at, quantile)
     }
 }
 

@@ -2,12 +2,14 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::ops::Range;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
 
+use crate::measure::percentile;
 use crate::peers::redis::RedisClient;
 
 const REQUESTS_PER_SECOND: u32 = 600;
@@ -21,7 +23,7 @@ fn name_key(number: u64) -> String {
     format!("sess:{:016x}", number.wrapping_mul(GOLDEN_RATIO))
 }
 
-pub(super) fn fill_keys(address: SocketAddr, keys: u64) -> Result<()> {
+pub(in crate::rows) fn fill_keys(address: SocketAddr, keys: u64) -> Result<()> {
     let mut client = RedisClient::connect(address)?;
     for number in 0..keys {
         client.push(&[b"SET", name_key(number).as_bytes(), &[b'v'; VALUE_BYTES]])?;
@@ -32,12 +34,22 @@ pub(super) fn fill_keys(address: SocketAddr, keys: u64) -> Result<()> {
     client.complete()
 }
 
-pub(super) struct AnsweredRequest {
-    pub(super) due_at: Instant,
-    pub(super) latency: Duration,
+pub(in crate::rows) struct AnsweredRequest {
+    due_at: Instant,
+    latency: Duration,
 }
 
-pub(super) struct SteadyTraffic {
+/// Of the requests that were due within `span`.
+pub(in crate::rows) fn latency_ms(
+    requests: &[AnsweredRequest],
+    span: Range<Instant>,
+    quantile: f64,
+) -> f64 {
+    let own = requests.iter().filter(|request| span.contains(&request.due_at));
+    percentile(&mut Vec::from_iter(own.map(|it| it.latency)), quantile).as_secs_f64() * 1e3
+}
+
+pub(in crate::rows) struct SteadyTraffic {
     /// Dropping it ends the traffic.
     stop: Sender<()>,
     writer: JoinHandle<Result<()>>,
@@ -46,7 +58,7 @@ pub(super) struct SteadyTraffic {
 
 impl SteadyTraffic {
     /// Opens a connection for each address.
-    pub(super) fn start(addresses: &[SocketAddr], keys: u64) -> Result<Self> {
+    pub(in crate::rows) fn start(addresses: &[SocketAddr], keys: u64) -> Result<Self> {
         let mut connections = Vec::new();
         let mut readers = Vec::new();
         for address in addresses {
@@ -63,7 +75,7 @@ impl SteadyTraffic {
     }
 
     /// Fails if a request has failed.
-    pub(super) fn stop(self) -> Result<Vec<AnsweredRequest>> {
+    pub(in crate::rows) fn stop(self) -> Result<Vec<AnsweredRequest>> {
         drop(self.stop);
         let mut requests = Vec::new();
         for reader in self.readers {
