@@ -161,7 +161,9 @@ impl BackgroundBudget {
         self.sync_us.store(us, Relaxed);
     }
 
-    pub(crate) fn sync_time(&self) -> Duration {
+    /// The time of a recent sync of the log.
+    #[must_use]
+    pub fn sync_time(&self) -> Duration {
         Duration::from_micros(self.sync_us.load(Relaxed))
     }
 

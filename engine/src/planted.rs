@@ -101,3 +101,5 @@ pub const BACKUP_NOT_NOTED: PlantedBug = PlantedBug("backup-not-noted");
 pub const NO_MARKS: PlantedBug = PlantedBug("no-marks");
 /// A connection hands a pushed message out although an earlier one is missing.
 pub const PUSH_SKIPS_MESSAGES: PlantedBug = PlantedBug("push-skips-messages");
+/// A value that is deleted in time gives a notice too.
+pub const DELETE_GIVES_NOTICE: PlantedBug = PlantedBug("delete-gives-notice");

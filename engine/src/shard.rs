@@ -141,6 +141,8 @@ pub struct Shard {
     dead_body_bytes: AtomicU64,
     lost_bodies: LostBodies,
     notice_leases: NoticeLeases,
+    /// See [`Self::mark_full_namespaces`]. The lock is held for one access.
+    full_namespaces: Mutex<Vec<Bytes>>,
 }
 
 impl std::fmt::Debug for Shard {
@@ -441,6 +443,7 @@ impl Shard {
             exports: Mutex::default(),
             imports: 0.into(),
             notice_leases: NoticeLeases::default(),
+            full_namespaces: Mutex::default(),
             lost_bodies: Default::default(),
             is_being_removed: AtomicBool::new(false),
             is_poisoned: AtomicBool::new(false),

@@ -79,6 +79,16 @@ impl ValueWrite {
 }
 
 impl write_values_response::Result {
+    /// The name of the outcome, as the `reason` of an error.
+    #[must_use]
+    pub fn reason(&self) -> &'static str {
+        if self.has_too_many_expired {
+            crate::reasons::TOO_MANY_EXPIRED
+        } else {
+            self.outcome().as_str_name()
+        }
+    }
+
     /// Says why the write has failed. `None` if it was applied, or found nothing to change.
     #[must_use]
     pub fn refusal(&self) -> Option<&'static str> {
@@ -87,13 +97,13 @@ impl write_values_response::Result {
             WriteOutcome::ConditionFailed => "the value is not as the write expects: read it again",
             WriteOutcome::NotAnInteger => "the value is not a decimal number of 64 bits",
             WriteOutcome::IntegerOverflow => "the sum does not fit a signed number of 64 bits",
+            WriteOutcome::MemoryFull if self.has_too_many_expired => {
+                "too many expired values of this namespace wait: let a worker acknowledge them"
+            }
             WriteOutcome::MemoryFull => {
                 "the values have reached `limits.value_memory_bytes_max`: delete some or raise it"
             }
             WriteOutcome::UserFull => "the user has 65,536 values in this namespace: delete some",
-            WriteOutcome::TooManyExpired => {
-                "too many expired values of this namespace wait: let a worker acknowledge them"
-            }
             WriteOutcome::WrongKind => "the key has another kind of value",
             WriteOutcome::TooManyFields => "the hash or the set would be larger than 8 MiB",
             WriteOutcome::Superseded => "the request id was used with a higher sequence number",

@@ -38,7 +38,7 @@ const FIELD_ACTIONS: [(FieldAction, Operation); 5] = [
     (FieldAction::Increment, Operation::IncrementField),
 ];
 
-const OUTCOMES: [(ValueOutcome, WriteOutcome); 11] = [
+const OUTCOMES: [(ValueOutcome, WriteOutcome); 10] = [
     (ValueOutcome::Applied, WriteOutcome::Applied),
     (ValueOutcome::NotFound, WriteOutcome::NotFound),
     (ValueOutcome::ConditionFailed, WriteOutcome::ConditionFailed),
@@ -49,7 +49,6 @@ const OUTCOMES: [(ValueOutcome, WriteOutcome); 11] = [
     (ValueOutcome::Superseded, WriteOutcome::Superseded),
     (ValueOutcome::WrongKind, WriteOutcome::WrongKind),
     (ValueOutcome::TooManyFields, WriteOutcome::TooManyFields),
-    (ValueOutcome::TooManyExpired, WriteOutcome::TooManyExpired),
 ];
 
 fn encode_by<E: PartialEq + Copy, M: Copy>(table: &[(E, M)], wanted: E) -> Option<M> {
@@ -163,17 +162,22 @@ pub fn decode_batch(messages: Vec<ValueWrite>) -> Option<ValueBatch> {
 }
 
 pub fn encode_reply(reply: ValueReply) -> write_values_response::Result {
+    // A client of release 0.8.0 would take a new outcome for an unknown one.
+    let has_too_many_expired = reply.outcome == ValueOutcome::TooManyExpired;
+    let outcome = if has_too_many_expired { ValueOutcome::MemoryFull } else { reply.outcome };
     write_values_response::Result {
         status: ItemStatus::Ok.into(),
-        outcome: encode_by(&OUTCOMES, reply.outcome).unwrap_or(WriteOutcome::NoOutcome).into(),
+        outcome: encode_by(&OUTCOMES, outcome).unwrap_or(WriteOutcome::NoOutcome).into(),
         version: reply.version,
         number: reply.number,
+        has_too_many_expired,
     }
 }
 
 /// `None` if the write has no outcome. The status of `result` then says why.
 pub fn decode_reply(result: write_values_response::Result) -> Option<ValueReply> {
     let outcome = decode_by(&OUTCOMES, result.outcome())?;
+    let outcome = if result.has_too_many_expired { ValueOutcome::TooManyExpired } else { outcome };
     Some(ValueReply::from_remote(outcome, result.version, result.number))
 }
 
@@ -201,6 +205,13 @@ mod tests {
                 assert_eq!(encode_writes([&write]), Some(vec![message]));
             }
         }
+    }
+
+    #[test]
+    fn too_many_expired_values_look_like_full_memory_to_an_older_client() {
+        let result = encode_reply(ValueReply::from_remote(ValueOutcome::TooManyExpired, 0, 0));
+        assert_eq!(result.outcome(), WriteOutcome::MemoryFull);
+        assert_eq!(decode_reply(result).unwrap().outcome, ValueOutcome::TooManyExpired);
     }
 
     #[test]

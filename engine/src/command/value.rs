@@ -15,6 +15,7 @@ use crate::{
 /// The bits of the flags of an encoded write.
 const HAS_REQUEST: u8 = 1;
 const COUNTS_COMPACTLY: u8 = 2;
+const IS_NAMESPACE_FULL: u8 = 4;
 
 /// Changes a value, if its conditions hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,6 +40,9 @@ pub struct WriteValue {
     /// True if the limit counts the memory that values take. In entries before format 6, it counts
     /// 200 bytes and twice the key more for each value.
     pub counts_compactly: bool,
+    /// True if the write must not create a value, because the notices of its namespace in all shards
+    /// have reached their limit. From format 11 on.
+    pub is_namespace_full: bool,
 }
 
 /// What a [`WriteValue`] does.
@@ -157,6 +161,7 @@ impl WriteValue {
             request: None,
             memory_bytes_max,
             counts_compactly: false,
+            is_namespace_full: false,
         }
     }
 
@@ -248,6 +253,7 @@ impl WriteValue {
         }
         let flags = self.request.map_or(0, |_| HAS_REQUEST);
         let flags = if self.counts_compactly { flags | COUNTS_COMPACTLY } else { flags };
+        let flags = if self.is_namespace_full { flags | IS_NAMESPACE_FULL } else { flags };
         out.put_slice(&[self.condition.to_u8(), flags]);
         if let Some((id, sequence)) = &self.request {
             out.put_slice(id);
@@ -300,7 +306,7 @@ impl WriteValue {
         let condition = ValueCondition::decode(reader)?;
         let at = reader.offset();
         let flags = reader.u8()?;
-        if flags > HAS_REQUEST | COUNTS_COMPACTLY {
+        if flags > HAS_REQUEST | COUNTS_COMPACTLY | IS_NAMESPACE_FULL {
             return Err(DecodeError::Tag { what: "flags of a write", tag: flags, at });
         }
         let counts_compactly = flags & COUNTS_COMPACTLY != 0;
@@ -342,6 +348,7 @@ impl WriteValue {
             request,
             memory_bytes_max,
             counts_compactly,
+            is_namespace_full: flags & IS_NAMESPACE_FULL != 0,
         };
         Ok((write, record))
     }

@@ -25,7 +25,7 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 use super::{FetchError, Shard, lease_table::LeaseTable};
 use crate::{
-    limits::{TAKE_COUNT_MAX, VALUE_PAGE_MAX},
+    limits::{EXPIRED_VALUES_PER_ENTRY, TAKE_COUNT_MAX, VALUE_PAGE_MAX},
     state::ValueSubscription,
     value::{
         DEADLINE_NAMESPACE, ExpiredValue, ExpiryReceipt, NoticeId, NoticeInfo, ValueChange,
@@ -303,11 +303,20 @@ impl Shard {
         Ok(leased)
     }
 
-    /// True if a `Tick` at log time `now_ms` would free a value. Only entries make notices.
+    /// True if a take needs a `Tick` at log time `now_ms`, because only entries make notices. The values of
+    /// other namespaces count only as a backlog, which the notices have to wait for.
     #[must_use]
-    pub fn has_expired_values(&self, now_ms: u64) -> bool {
-        let next_ms = self.state.load().values.table.lock().next_expiry_ms();
-        next_ms.is_some_and(|at_ms| at_ms <= now_ms)
+    pub fn has_expired_values(&self, namespace: &[u8], now_ms: u64) -> bool {
+        let state = self.state.load();
+        let log_time_ms = state.log_time_ms();
+        let table = state.values.table.lock();
+        match table.next_expiry_ms() {
+            Some(at_ms) if at_ms <= log_time_ms => true,
+            Some(at_ms) if at_ms <= now_ms => {
+                table.may_have_expired_in(namespace, EXPIRED_VALUES_PER_ENTRY, now_ms)
+            }
+            _ => false,
+        }
     }
 
     /// A lower bound for the ids of the notices that the sweep has yet to make.

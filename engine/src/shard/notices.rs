@@ -1,14 +1,21 @@
 //! Reads of the notices of expired values. They write nothing to the log, and go by log time.
 
-use std::ops::Bound;
+use std::{iter, ops::Bound, time::Duration};
 
 use bytes::Bytes;
 
 use super::{FetchError, Shard};
 use crate::{
+    budget::Urgency,
+    command::Command,
+    limits::{ACKED_NOTICES_MAX, EXPIRED_VALUES_PER_PACED_COMMAND},
     state::{ScanDirection, ValueSubscription},
     value::{NameRange, NoticeId, NoticeInfo, NoticeName, Value, ValueChange, ValueInfo},
 };
+
+/// Under load, an entry deletes one notice for each such part of its commit. A worker then gets about
+/// the same rate on any disk.
+const COMMIT_TIME_PER_ACKED_NOTICE: Duration = Duration::from_micros(6);
 
 /// Notices of one namespace, oldest first.
 #[derive(Clone, Debug, Default)]
@@ -31,7 +38,7 @@ pub struct ExpiryRuleStatus {
     pub lifetime_ms: u64,
     /// The number of notices.
     pub notices: u64,
-    /// What the notices count against the memory limit.
+    /// What the notices count against their share of the memory. A large value counts whole.
     pub memory_bytes: u64,
     /// When the value of the oldest notice has expired, in log time.
     pub oldest_expired_at_ms: Option<u64>,
@@ -55,7 +62,27 @@ impl Shard {
     /// True if the namespace refuses new values. `memory_bytes_max` is the limit for the shard's values.
     #[must_use]
     pub fn has_too_many_notices(&self, namespace: &[u8], memory_bytes_max: u64) -> bool {
-        self.state.load().values.index.rules.has_too_many_notices(namespace, memory_bytes_max)
+        self.is_marked_full(namespace)
+            || self
+                .state
+                .load()
+                .values
+                .index
+                .rules
+                .has_too_many_notices(namespace, memory_bytes_max)
+    }
+
+    /// Names the namespaces whose notices have reached their limit in several shards together. This
+    /// is no replicated state: only a leader reads it, before it proposes a write.
+    pub fn mark_full_namespaces(&self, namespaces: Vec<Bytes>) {
+        *self.full_namespaces.lock() = namespaces;
+    }
+
+    /// True if the namespace has a rule, and is [marked](Self::mark_full_namespaces).
+    #[must_use]
+    pub fn is_marked_full(&self, namespace: &[u8]) -> bool {
+        self.has_expiry_rule(namespace)
+            && self.full_namespaces.lock().iter().any(|full| full == namespace)
     }
 
     /// `None` if the namespace has no rule.
@@ -73,6 +100,13 @@ impl Shard {
             memory_bytes: totals.memory_bytes,
             oldest_expired_at_ms: oldest_name.map(NoticeName::expired_at_ms),
         })
+    }
+
+    /// How many notices this replica has dropped at the end of their lifetime, since it was opened or
+    /// imported.
+    #[must_use]
+    pub fn count_dropped_notices(&self) -> u64 {
+        self.state().values.table.lock().dropped_notices
     }
 
     /// In the order of the namespaces. That of deadlines is listed only while it has notices.
@@ -138,5 +172,32 @@ impl Shard {
         };
         let prefix = NoticeName::prefix(namespace);
         self.state().values.table.lock().watchers.add(&prefix, Box::new(on_record))
+    }
+}
+
+/// The entries of an ack.
+impl Shard {
+    /// How many notices the next entry may delete. At full load, that takes less than `commit_time`.
+    #[must_use]
+    pub fn choose_ack_piece(&self, commit_time: Duration) -> usize {
+        // On a full disk, each further sync would use up room for removals.
+        if !self.budget.should_yield(Urgency::Normal) || self.log.check_spare_room().is_err() {
+            return ACKED_NOTICES_MAX;
+        }
+        let count = commit_time.div_duration_f64(COMMIT_TIME_PER_ACKED_NOTICE) as usize;
+        count.clamp(EXPIRED_VALUES_PER_PACED_COMMAND, ACKED_NOTICES_MAX)
+    }
+
+    /// Lets an ack make as many notices of a backlog as it deletes, so that a worker needs no sync for
+    /// the sweep. `command` stays the first one.
+    #[must_use]
+    pub fn add_ticks_to_ack(&self, command: Command, now_ms: u64) -> Vec<Command> {
+        let tick_count = match &command {
+            Command::AckNotices(ack) if self.may_free_backlog(now_ms) => {
+                ack.ids.len() / EXPIRED_VALUES_PER_PACED_COMMAND
+            }
+            _ => 0,
+        };
+        iter::once(command).chain(iter::repeat_n(Command::Tick, tick_count)).collect()
     }
 }

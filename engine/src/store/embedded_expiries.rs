@@ -1,8 +1,9 @@
 //! Rules, takes and acks in an embedded store.
 //!
 //! Only log entries make notices, and an idle store writes none. So a take that finds nothing commits a
-//! tick, if a value is due. A waiting take looks again after each [`TAKE_CHECK_INTERVAL`]. That one look
-//! finds new notices, ended leases, sooner expiries and the steps of a manual clock.
+//! tick, if a value of its namespace is due. A waiting take looks again after each
+//! [`TAKE_CHECK_INTERVAL`]. That one look finds new notices, ended leases, sooner expiries and the steps
+//! of a manual clock.
 
 use std::{
     sync::{
@@ -155,7 +156,9 @@ impl EmbeddedExpiries {
             if !expired.is_empty() {
                 return Ok(expired);
             }
-            if may_sweep && self.with_committer(|committer| Ok(committer.has_expired_values()))? {
+            let is_due =
+                |committer: &Committer| Ok(committer.has_expired_values(&request.namespace));
+            if may_sweep && self.with_committer(is_due)? {
                 self.run(style, 0, |committer| Ok(committer.free_expired_values()?)).await?;
                 may_sweep = false;
                 continue;

@@ -33,7 +33,7 @@ impl ExpiredValue {
         &self.value
     }
 
-    /// The version of the value. If user, key and version come twice, the second is a repeat.
+    /// The version that the value had.
     #[must_use]
     pub fn version(&self) -> u64 {
         self.value.version()
@@ -45,7 +45,7 @@ impl ExpiredValue {
         self.value.info.expires_at_ms().unwrap_or_default()
     }
 
-    /// What [`ack_expired`](crate::Values::ack_expired) needs.
+    /// What [`ack_expired`](crate::Values::ack_expired) needs. A repeat has the same receipt.
     #[must_use]
     pub fn receipt(&self) -> ExpiryReceipt {
         self.receipt

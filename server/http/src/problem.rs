@@ -236,7 +236,7 @@ impl ProblemDetails {
 
     pub(crate) fn from_write(result: &write_values_response::Result) -> Option<Self> {
         let (status, reason) = match result.status() {
-            ItemStatus::Ok => (StatusCode::CONFLICT, result.outcome().as_str_name()),
+            ItemStatus::Ok => (StatusCode::CONFLICT, result.reason()),
             ItemStatus::Overloaded => (StatusCode::TOO_MANY_REQUESTS, reasons::OVERLOADED),
             _ => (StatusCode::SERVICE_UNAVAILABLE, reasons::OUTCOME_UNKNOWN),
         };

@@ -19,6 +19,7 @@ pub(crate) mod memory_alarm;
 pub(crate) mod memory_allowance;
 pub(crate) mod memory_shares;
 pub(crate) mod memory_watch;
+pub(crate) mod notice_limits;
 pub(crate) mod peers;
 pub(crate) mod replicas;
 pub(crate) mod rules;

@@ -34,7 +34,7 @@ use crate::{
         holding::CallHolder,
         leaders::Leaders,
         peers::PeerNodes,
-        replicas::{Replicas, proposals::raise_format_first, propose},
+        replicas::{Replicas, proposals::raise_format_first, propose_for_first_reply},
         watch_limits::WatchLimits,
     },
     errors,
@@ -182,7 +182,8 @@ async fn commit(
     // The caller may be in a cell that has a newer format than this one.
     check_format(replicas)?;
     raise_format_first(replicas, group).map_err(errors::overloaded)?;
-    match propose(group, command).await?.for_caller() {
+    let commands = group.shard().add_ticks_to_ack(command, group.log_time_now_ms());
+    match propose_for_first_reply(group, commands).await?.for_caller() {
         Reply::Done(status) => Ok(status),
         other => Err(errors::internal(format!("unexpected reply: {other:?}"))),
     }

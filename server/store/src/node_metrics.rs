@@ -36,6 +36,10 @@ const COUNTERS: &[(&str, &str)] = &[
     ("switchboard_store_swept_sessions_total", "Removed sessions of ended gateways."),
     ("switchboard_store_lapsed_leases_total", "Gateway and chat processes whose lease expired."),
     ("switchboard_store_revoked_sessions_closed_total", "Connections closed after a revocation."),
+    (
+        "switchboard_store_dropped_notices_total",
+        "Notices that no worker acknowledged within their lifetime.",
+    ),
     ("switchboard_store_dropped_oldest_total", "Messages dropped from full mailboxes."),
     (
         "switchboard_store_mailbox_full_total",

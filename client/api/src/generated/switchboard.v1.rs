@@ -8500,6 +8500,10 @@ pub mod write_values_response {
         /// in bytes.
         #[prost(sint64, tag = "4")]
         pub number: i64,
+        /// With MEMORY_FULL: only this namespace refuses new values, because its notices take a quarter of
+        /// the limit. See `ExpiryService`.
+        #[prost(bool, tag = "5")]
+        pub has_too_many_expired: bool,
     }
 }
 /// It gets one result, with the version of all written values or with the first refusal.
@@ -8693,8 +8697,6 @@ pub enum WriteOutcome {
     WrongKind = 9,
     /// The hash or the set would grow beyond 8 MiB.
     TooManyFields = 10,
-    /// The notices of the namespace take a quarter of the memory limit, so it takes no new values.
-    TooManyExpired = 11,
 }
 impl WriteOutcome {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -8714,7 +8716,6 @@ impl WriteOutcome {
             Self::Superseded => "SUPERSEDED",
             Self::WrongKind => "WRONG_KIND",
             Self::TooManyFields => "TOO_MANY_FIELDS",
-            Self::TooManyExpired => "TOO_MANY_EXPIRED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -8731,7 +8732,6 @@ impl WriteOutcome {
             "SUPERSEDED" => Some(Self::Superseded),
             "WRONG_KIND" => Some(Self::WrongKind),
             "TOO_MANY_FIELDS" => Some(Self::TooManyFields),
-            "TOO_MANY_EXPIRED" => Some(Self::TooManyExpired),
             _ => None,
         }
     }
@@ -9737,7 +9737,7 @@ pub struct TakeExpiredResponse {
     #[prost(message, repeated, tag = "1")]
     pub expired: ::prost::alloc::vec::Vec<ExpiredValue>,
 }
-/// A notice. Its user, key and version are the same each time that it is delivered.
+/// A notice. Its receipt is the same each time that it is delivered.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExpiredValue {
     /// Empty: the value belonged to no user.

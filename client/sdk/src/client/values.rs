@@ -80,9 +80,7 @@ impl Client {
         let result = self.write_values(vec![write]).await?.pop().unwrap_or_default();
         match (result.status(), result.refusal()) {
             (ItemStatus::Ok, None) => Ok(result),
-            (ItemStatus::Ok, Some(why)) => {
-                Err(Error::rejected(result.outcome().as_str_name(), why))
-            }
+            (ItemStatus::Ok, Some(why)) => Err(Error::rejected(result.reason(), why)),
             // Even after OVERLOADED, an earlier attempt may have taken effect.
             (_, why) => Err(Error::OutcomeUnknown { message: why.unwrap_or(NO_ANSWER).to_owned() }),
         }

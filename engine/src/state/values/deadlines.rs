@@ -51,6 +51,10 @@ impl ValueState {
         if self.table.lock().size.memory + record.size().memory > *memory_bytes_max {
             return Err(ValueOutcome::MemoryFull);
         }
+        // A deadline outlives its message, so the limit of a mailbox does not bound an erasure.
+        if !self.table.lock().has_room_for_user(&key, 1) {
+            return Err(ValueOutcome::UserFull);
+        }
         Ok(AdmittedDeadline(record))
     }
 

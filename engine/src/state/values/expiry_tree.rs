@@ -103,22 +103,22 @@ impl ExpiryTree {
         (0..LEVELS).rev().try_fold(0, descend).map(|id| id as RecordId)
     }
 
-    /// Whether more than `count` records have expired by `now_ms`.
-    pub(super) fn has_more_due(
+    /// The records that have expired by `now_ms`. `None` if they are more than `count`.
+    pub(super) fn list_due(
         &self,
         count: usize,
         now_ms: u64,
         rank_of: impl Fn(RecordId) -> ExpiryRank + Copy,
-    ) -> bool {
+    ) -> Option<impl Iterator<Item = RecordId>> {
         let mut due = vec![0];
         for level in (0..LEVELS).rev() {
             let children = due.iter().flat_map(|node| self.children(level, *node, rank_of));
             let is_due = |rank: ExpiryRank| rank != ExpiryRank::NONE && rank.at_ms <= now_ms;
             due = children.filter(|it| is_due(it.1)).map(|it| it.0).take(count + 1).collect();
             if due.len() > count {
-                return true;
+                return None;
             }
         }
-        false
+        Some(due.into_iter().map(|id| id as RecordId))
     }
 }

@@ -47,12 +47,12 @@ impl NoticeIndex {
     ) {
         match (old, new) {
             (None, Some(added)) => {
-                rules.count_added(name, added.size().memory);
+                rules.count_added(name, measure_notice(added));
                 self.by_user.extend(build_user_entry(name, id));
                 self.by_body.extend(build_body_entry(added, id));
             }
             (Some(removed), None) => {
-                rules.count_removed(name, removed.size().memory);
+                rules.count_removed(name, measure_notice(removed));
                 if let Some(entry) = build_user_entry(name, id) {
                     self.by_user.remove(&entry);
                 }
@@ -64,6 +64,12 @@ impl NoticeIndex {
             (Some(_), Some(_)) | (None, None) => {}
         }
     }
+}
+
+/// A large value counts whole. Otherwise the notices of one namespace could fill the disk of all.
+fn measure_notice(block: &RecordBlock) -> u64 {
+    let size = block.size();
+    size.memory.max(size.stored)
 }
 
 fn build_user_entry(name: NoticeName<'_>, id: RecordId) -> Option<(u32, RecordId)> {
@@ -96,6 +102,14 @@ impl ValueTable {
         let notice = removed.with_name(&NoticeName::build(removed), until_ms);
         self.insert(notice.clone());
         self.watchers.notify(ValueChange::Written, &notice, self.date_offset_ms);
+    }
+
+    /// False for any other record, and for a notice of a removed rule.
+    pub(super) fn is_visible_notice(&self, record: &ValueRecord) -> bool {
+        NoticeName::parse(record.name()).is_some_and(|name| {
+            let notices = self.index.rules.get(name.namespace);
+            notices.is_some_and(|notices| name.expired_at_ms() > notices.rule.since_ms)
+        })
     }
 
     /// True if the namespace refuses new values. `memory_bytes_max` is the limit for the shard's values.
@@ -179,6 +193,8 @@ impl ValueTable {
     }
 
     /// Removes the values and the notices of a user. An expired value gives no notice.
+    ///
+    /// It takes one step. The share of the memory that notices may take bounds their number.
     pub(crate) fn erase_user(&mut self, user: &[u8], now_ms: u64) {
         self.remove_each(&ValueKey::of_user(user), now_ms, Self::remove_without_notice);
         let hash = hash_user(user);

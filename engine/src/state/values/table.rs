@@ -40,6 +40,8 @@ pub(crate) struct ValueTable {
     pub(super) now_ms: u64,
     /// How many expired values this table has freed. It is no part of the replicated state.
     pub(crate) expired: u64,
+    /// Like `expired`, for the notices that have outlived their lifetime.
+    pub(crate) dropped_notices: u64,
     pub(crate) size: RecordSize,
     /// The holes since the last defragmentation began. They are no part of the replicated state.
     holes: MemoryHoles,
@@ -71,6 +73,7 @@ impl ValueTable {
             notices: NoticeIndex::default(),
             now_ms: 0,
             expired: 0,
+            dropped_notices: 0,
             size: RecordSize::default(),
             holes: MemoryHoles::default(),
             defragmentation: None,
@@ -157,6 +160,8 @@ impl ValueTable {
         let cause = if self.flushes.hide(&record) { ValueChange::Dropped } else { cause };
         if cause == ValueChange::Expired && !ValueKey::is_reserved(record.name()) {
             self.expired += 1;
+        } else if cause == ValueChange::Expired && self.is_visible_notice(&record) {
+            self.dropped_notices += 1;
         }
         self.watchers.notify(cause, &record, self.date_offset_ms);
         Some(record)
@@ -272,11 +277,23 @@ impl ValueTable {
     /// Whether more than `count` records have expired by `now_ms`.
     pub(crate) fn has_more_expired(&self, count: usize, now_ms: u64) -> bool {
         self.next_expiry_ms().is_some_and(|at_ms| at_ms <= now_ms)
-            && self.expiries.has_more_due(
-                count,
-                now_ms,
-                read_ranks(&self.index, &EpochGuard::pin()),
-            )
+            && self
+                .expiries
+                .list_due(count, now_ms, read_ranks(&self.index, &EpochGuard::pin()))
+                .is_none()
+    }
+
+    /// True if a value of `namespace` has expired by `now_ms`, or if more than `count` records have.
+    pub(crate) fn may_have_expired_in(&self, namespace: &[u8], count: usize, now_ms: u64) -> bool {
+        let guard = &EpochGuard::pin();
+        let Some(due) = self.expiries.list_due(count, now_ms, read_ranks(&self.index, guard))
+        else {
+            return true;
+        };
+        due.filter_map(|id| self.index.cells.load(id, guard)).any(|block| {
+            !ValueKey::is_reserved(block.name())
+                && ValueKey::namespace_of(block.name()) == namespace
+        })
     }
 
     /// Points a large value of a snapshot to the copy of its bytes, unless it is gone. It may have become

@@ -16,6 +16,7 @@ use crate::{
         locate_writes, step_effects::NewStoredReplies,
     },
     limits::{ORIGIN_REPLIES_BYTES_MAX, PREFETCH_COMMANDS, VALUE_REPLY_LIFE_MS},
+    planted,
     state::ApplyContext,
     value::{EpochGuard, Fields, RecordSize, ValueChange, ValueKey, ValueKind, ValueRecord},
 };
@@ -95,6 +96,9 @@ impl ValueTable {
             Err(outcome) => return refuse(outcome),
         };
         let Some(new) = new else {
+            if planted::DELETE_GIVES_NOTICE.is_planted() {
+                self.remove(key.name(), ValueChange::Expired);
+            }
             self.remove_without_notice(key.name(), write.cause_of_removal());
             return ValueReply { number, ..applied };
         };
@@ -146,7 +150,8 @@ impl ValueTable {
     }
 
     fn is_namespace_full(&self, write: &WriteValue) -> bool {
-        self.has_too_many_notices(ValueKey::namespace_of(write.key.name()), write.memory_bytes_max)
+        let namespace = ValueKey::namespace_of(write.key.name());
+        write.is_namespace_full || self.has_too_many_notices(namespace, write.memory_bytes_max)
     }
 
     /// `in_entry` says where the batch is, if it has a large value.

@@ -111,8 +111,8 @@ impl Committer {
         self.shard.next_due_ms().is_some_and(|due_ms| due_ms <= now_ms)
     }
 
-    pub(in crate::store) fn has_expired_values(&self) -> bool {
-        self.shard.has_expired_values(self.time.read().log_time_ms)
+    pub(in crate::store) fn has_expired_values(&self, namespace: &[u8]) -> bool {
+        self.shard.has_expired_values(namespace, self.time.read().log_time_ms)
     }
 
     /// Makes the next notices, for a take. A shortage of space or descriptors is no error.

@@ -1,7 +1,7 @@
 //! Enqueues messages at the leader of their recipients' shards.
 
 use switchboard_api::{
-    shard_of,
+    DEADLINE_NAMESPACE, shard_of,
     v1::{
         self, ItemStatus,
         enqueue_request::Item,
@@ -137,6 +137,10 @@ impl Mailboxes {
             || replica.is_some_and(|it| it.shard().supports(FormatFeature::Deadlines));
         if !has_format {
             return Err(EnqueueFailure::FormatTooOld);
+        }
+        if replica.is_some_and(|it| it.shard().is_marked_full(DEADLINE_NAMESPACE)) {
+            // The shard refuses the deadline, but still recognises a repeated message.
+            return Ok(0);
         }
         // A command without a replica here is refused, unless the replica arrives meanwhile.
         Ok(self.replicas.value_bytes_max(replica.map_or(META_GROUP, |it| it.id())))

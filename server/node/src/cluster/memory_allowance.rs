@@ -130,14 +130,18 @@ impl MemoryAllowance {
     }
 }
 
+/// True if the group has been split, and still has data that the other half counts too.
+pub(super) fn has_both_halves(group: &Group) -> bool {
+    group.shard().hand_over().is_some_and(|it| !it.is_move() && it.phase != HandOverPhase::Copying)
+}
+
 pub(super) fn measure_group(group: &Group) -> GroupUsage {
-    let hand_over = group.shard().hand_over().filter(|it| !it.is_move());
     let stored = group.shard().memory();
     GroupUsage {
         value_bytes: stored.values,
         other_bytes: stored.total() - stored.values,
         mark_bytes: stored.marks,
         record_bytes: stored.record_bytes(),
-        has_both_halves: hand_over.is_some_and(|it| it.phase != HandOverPhase::Copying),
+        has_both_halves: has_both_halves(group),
     }
 }

@@ -26,6 +26,7 @@ use super::{
     memory_alarm::{MemoryPressure, MemoryRefusal, RecentLows},
     memory_allowance::measure_group,
     memory_shares::{GroupUsage, MemoryShares, list_holdings},
+    notice_limits::mark_full_namespaces,
     peers::PeerNodes,
     replicas::Replicas,
 };
@@ -266,6 +267,7 @@ impl MemoryWatch {
                 self.sample_own_memory();
                 self.abandon_outgrown_exports();
                 self.tick_full_shards();
+                mark_full_namespaces(&self.replicas);
             }
         };
         let poll = async {

@@ -513,7 +513,14 @@ pub fn check_owner(group: &Group, user: &[u8]) -> Result<(), Status> {
 
 /// Proposes a command to a group and returns its reply.
 pub async fn propose(group: &Group, command: Command) -> Result<Reply, Status> {
-    let proposed = group.propose(vec![command]).map_err(errors::overloaded)?;
+    propose_for_first_reply(group, vec![command]).await
+}
+
+pub(crate) async fn propose_for_first_reply(
+    group: &Group,
+    commands: Vec<Command>,
+) -> Result<Reply, Status> {
+    let proposed = group.propose(commands).map_err(errors::overloaded)?;
     let replies = proposed.await.map_err(|error| errors::from_propose_error(&error))?;
     replies.into_iter().next().ok_or_else(|| errors::internal("no reply".to_owned()))
 }

@@ -9,7 +9,7 @@ use switchboard_engine::{
     ExpiryReceipt,
     internal::{MetaState, ack_command, limits::ACKED_NOTICES_MAX, receipt_routing_hash},
 };
-use switchboard_raft::NodeId;
+use switchboard_raft::{Group, NodeId};
 use switchboard_service::grpc::Patience;
 use switchboard_wire as wire;
 use tonic::Status;
@@ -18,11 +18,15 @@ use super::{check_format, commit, find_replica};
 use crate::{
     cluster::{
         holding::{AttemptVerdict, CallHolder, Destination, LeaderCall, PendingOutcomes, Reach},
+        notice_limits::mark_full_namespaces,
         peers::PeerNodes,
         replicas::Replicas,
     },
     errors,
 };
+
+/// About how long a node needs for an entry, apart from its sync.
+const ENTRY_TIME_WITHOUT_SYNC: Duration = Duration::from_micros(400);
 
 pub(crate) struct NoticeAcks {
     replicas: Arc<Replicas>,
@@ -142,10 +146,28 @@ impl NoticeAcks {
         }
         let commits = by_shard.into_iter().map(|(shard, receipts)| async move {
             let (group, _) = find_replica(&self.replicas, shard, shard_count)?;
-            let command = ack_command(namespace, &receipts);
-            errors::check_applied(commit(&self.replicas, &group, command).await?)
+            self.commit_in_pieces(&group, namespace, &receipts).await
         });
-        join_all(commits).await.into_iter().collect()
+        let outcomes = join_all(commits).await;
+        if self.replicas.shard_replicas().iter().any(|it| it.shard().is_marked_full(namespace)) {
+            mark_full_namespaces(&self.replicas);
+        }
+        outcomes.into_iter().collect()
+    }
+
+    /// While other clients are active, the pieces are small, so that none of their writes waits long.
+    async fn commit_in_pieces(
+        &self,
+        group: &Group,
+        namespace: &[u8],
+        receipts: &[ExpiryReceipt],
+    ) -> Result<(), Status> {
+        let commit_time = self.replicas.raft().log().budget().sync_time() + ENTRY_TIME_WITHOUT_SYNC;
+        for piece in receipts.chunks(group.shard().choose_ack_piece(commit_time)) {
+            let status = commit(&self.replicas, group, ack_command(namespace, piece)).await?;
+            errors::check_applied(status)?;
+        }
+        Ok(())
     }
 }
 

@@ -4,11 +4,10 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use switchboard_api::v1::list_expiry_rules_response::Rule;
-use switchboard_engine::internal::limits::NOTICE_MEMORY_DIVISOR;
 use switchboard_raft::Group;
 
 use crate::{
-    cluster::replicas::Replicas,
+    cluster::{notice_limits::measure_notices, replicas::Replicas},
     limits::{NOTICE_ALARM_AGE, NOTICE_ALARM_PERCENT},
 };
 
@@ -22,12 +21,12 @@ pub struct NoticeBacklog {
     pub memory_bytes: u64,
     pub oldest_age: Duration,
     lifetime: Duration,
-    /// How much of their memory limit the notices take, in the shard where that is most.
+    /// How much of their memory limit the notices take, in all replicas on the node.
     limit_percent: u64,
 }
 
 impl NoticeBacklog {
-    /// True if a shard refuses the new values of this namespace.
+    /// True if the namespace refuses new values.
     #[must_use]
     pub fn refuses_values(&self) -> bool {
         self.limit_percent >= 100
@@ -80,24 +79,22 @@ pub(super) fn describe_rules(group: &Group) -> Vec<Rule> {
 
 /// Only leaders count, so that the figures of all nodes add up.
 pub(super) fn measure(replicas: &Replicas) -> Vec<NoticeBacklog> {
+    let percents = measure_notices(replicas);
     let mut backlogs = BTreeMap::<Bytes, NoticeBacklog>::new();
     for group in replicas.shard_replicas() {
         if !group.shard().has_expiry_rules() || !group.is_leader() {
             continue;
         }
-        let bytes_max =
-            replicas.memory_shares().value_bytes_max(group.id()) / NOTICE_MEMORY_DIVISOR;
         for rule in describe_rules(&group) {
             let backlog = backlogs.entry(rule.namespace.clone()).or_insert_with(|| NoticeBacklog {
                 namespace: rule.namespace.escape_ascii().to_string(),
                 lifetime: Duration::from_millis(rule.lifetime_ms),
+                limit_percent: percents.get(&rule.namespace).copied().unwrap_or(0),
                 ..NoticeBacklog::default()
             });
-            let limit_percent = rule.memory_bytes.saturating_mul(100) / bytes_max.max(1);
             backlog.notices += rule.notices;
             backlog.memory_bytes += rule.memory_bytes;
             backlog.oldest_age = backlog.oldest_age.max(Duration::from_millis(rule.oldest_age_ms));
-            backlog.limit_percent = backlog.limit_percent.max(limit_percent);
         }
     }
     backlogs.into_values().collect()

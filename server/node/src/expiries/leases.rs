@@ -192,7 +192,9 @@ impl NoticeLeases {
         let (group, range) = find_replica(&self.replicas, shard, request.shard_count).ok()?;
         group.barrier(Consistency::Lease).await.ok()?;
         let mut state = self.read_state(&group, &request.namespace);
-        if state == ShardState::ShardEmpty && needs_tick(&group, request.is_waiting)? {
+        if state == ShardState::ShardEmpty
+            && needs_tick(&group, &request.namespace, request.is_waiting)?
+        {
             if group.has_stalled() {
                 return None;
             }
@@ -302,12 +304,12 @@ impl NoticeLeases {
 
 /// Only an entry turns an expired value into a notice. While a take waits, the values of one
 /// interval share a tick, however many nodes ask. `None` while the time is unknown.
-fn needs_tick(group: &Group, is_waiting: bool) -> Option<bool> {
+fn needs_tick(group: &Group, namespace: &[u8], is_waiting: bool) -> Option<bool> {
     let now_ms = group.known_time_ms()?;
     let since_last_entry =
         Duration::from_millis(now_ms.saturating_sub(group.shard().log_time_ms()));
     let can_wait = is_waiting && since_last_entry < TAKE_SURVEY_INTERVAL;
-    Some(!can_wait && group.shard().has_expired_values(now_ms))
+    Some(!can_wait && group.shard().has_expired_values(namespace, now_ms))
 }
 
 async fn load(

@@ -18,7 +18,7 @@ use switchboard_api::{
 };
 use switchboard_engine::{
     CommandStatus,
-    internal::{Command, FormatFeature, MarkId, SetExpiryRule},
+    internal::{Command, FormatFeature, MarkId, SetExpiryRule, ShardRange},
 };
 use switchboard_raft::{Consistency, NodeId};
 use switchboard_service::grpc::Patience;
@@ -146,11 +146,19 @@ impl ExpiryRules {
         let rule = request.rule.unwrap_or_default();
         let lifetime = wire::decode_lifetime(&rule).map_err(errors::invalid_value_call)?;
         let lifetime_ms = lifetime.map_or(0, |lifetime| lifetime.as_millis() as u64);
-        let namespace = rule.namespace;
-        let command = Command::SetExpiryRule(SetExpiryRule { namespace, lifetime_ms, range });
+        let command_for = |range| {
+            let namespace = rule.namespace.clone();
+            Command::SetExpiryRule(SetExpiryRule { namespace, lifetime_ms, range })
+        };
         // Without the mark, a late attempt to remove a rule could delete the notices of the next one.
-        let mark = MarkId::of_call(&rule.request_id, &command, 0);
-        match commit(&self.replicas, &group, command.with_mark(mark)).await? {
+        // The mark is the same for each range, so that it holds after a split too.
+        let mark = MarkId::of_call(&rule.request_id, &command_for(ShardRange::ALL), 0);
+        let status = commit(&self.replicas, &group, command_for(range).with_mark(mark)).await?;
+        // After a seal, the mark may be that of the other half.
+        if !group.shard().range().covers(range) {
+            return Err(errors::shard_was_split());
+        }
+        match status {
             CommandStatus::TooLarge => Err(errors::too_many_expiry_rules()),
             status => errors::check_applied(status).map(|()| v1::KeepExpiredResponse {}),
         }

@@ -113,7 +113,7 @@ impl NoticeTakes {
         let mut held_until = None;
         let mut waiting = None;
         loop {
-            let attempt = self.attempt(request, Instant::now() < deadline).await?;
+            let attempt = self.attempt(request).await?;
             let now = Instant::now();
             match attempt {
                 TakeAttempt::Taken(expired) => return Ok(expired),
@@ -155,13 +155,13 @@ impl NoticeTakes {
         Ok(WaitingTake { queue, turn: None, _slot: slot, _memory: memory })
     }
 
-    async fn attempt(&self, take: &TakeRequest, is_waiting: bool) -> Result<TakeAttempt, Status> {
+    async fn attempt(&self, take: &TakeRequest) -> Result<TakeAttempt, Status> {
         let shard_count = self.replicas.shard_count().ok_or_else(errors::not_initialized)?;
         let mut request = v1::LeaseExpiredRequest {
             shards: (0..shard_count).collect(),
             shard_count,
             namespace: take.namespace.clone(),
-            is_waiting,
+            is_waiting: !take.wait.is_zero(),
             ..Default::default()
         };
         let states = self.leases.survey(&request, Reach::AllCells).await;

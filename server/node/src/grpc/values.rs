@@ -104,11 +104,12 @@ pub fn serve_writes(
     })
 }
 
+fn lacks_memory(reply: &ValueReply) -> bool {
+    matches!(reply.outcome, ValueOutcome::MemoryFull | ValueOutcome::TooManyExpired)
+}
+
 fn count_refused_writes(values: &NodeValues, replies: &[ValueResult<ValueReply>]) {
-    let is_taken = |reply: &&ValueReply| {
-        !matches!(reply.outcome, ValueOutcome::MemoryFull | ValueOutcome::TooManyExpired)
-    };
-    let taken = replies.iter().flatten().filter(is_taken).count();
+    let taken = replies.iter().flatten().filter(|reply| !lacks_memory(reply)).count();
     values.traffic().count_refusals(replies.len() - taken);
 }
 
@@ -188,7 +189,7 @@ fn encode_replies(
         });
     }
     let results = replies.into_iter().map(|reply| match reply {
-        Ok(mut reply) if reply.outcome == ValueOutcome::MemoryFull => {
+        Ok(mut reply) if lacks_memory(&reply) => {
             reply.number = values.memory_bytes_max().try_into().unwrap_or(i64::MAX);
             wire::encode_reply(reply)
         }

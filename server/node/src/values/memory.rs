@@ -71,7 +71,12 @@ impl ValueMemory {
                 Command::WriteBatch(batch) => &mut batch.writes,
                 _ => return,
             };
+            let shard = group.map(|group| group.shard()).filter(|shard| shard.has_expiry_rules());
             for write in writes {
+                write.is_namespace_full = shard.is_some_and(|shard| {
+                    let (_, namespace, _) = write.key.parts();
+                    shard.is_marked_full(namespace)
+                });
                 write.memory_bytes_max = bytes_max;
                 write.counts_compactly = true;
             }

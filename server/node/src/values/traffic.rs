@@ -140,11 +140,16 @@ impl TrafficHistory {
             let before = std::mem::take(&mut expired_by_group);
             let mut expired = 0;
             for group in replicas.shard_replicas() {
-                let total = group.shard().count_expired_values();
-                expired_by_group.insert(group.id(), total);
+                let values = group.shard().count_expired_values();
+                let notices = group.shard().count_dropped_notices();
+                expired_by_group.insert(group.id(), (values, notices));
                 // Every replica frees the value, so only one may count it.
                 if group.is_leader() {
-                    expired += total.saturating_sub(before.get(&group.id()).copied().unwrap_or(0));
+                    let (values_before, notices_before) =
+                        before.get(&group.id()).copied().unwrap_or((0, 0));
+                    expired += values.saturating_sub(values_before);
+                    metrics::counter!("switchboard_store_dropped_notices_total")
+                        .increment(notices.saturating_sub(notices_before));
                 }
             }
             self.end_second(expired);

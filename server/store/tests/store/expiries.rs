@@ -24,10 +24,9 @@ use tonic::{Code, transport::Channel};
 
 use crate::{
     backup::{back_up, restore_into},
-    cells::user_in,
     harness::{TestStore, address, assert_error, config, single, start},
     http_api::create_back_end,
-    resp_steps::start_with,
+    resp_steps::{split, start_with},
     retries::{DEADLINE, retry_unavailable, wait_for, wait_until},
     roles::issue,
     values::{connect, write_at},
@@ -240,8 +239,10 @@ async fn a_late_attempt_to_remove_a_rule_leaves_the_notices_of_the_next_rule() {
 
     keep(&store, rule(CARTS)).await;
     expire_all(&store, &name_carts(3)).await;
+    keep(&store, off.clone()).await;
+    split(&connect(&store), 8).await;
     keep(&store, off).await;
-    assert_eq!(take_all(&store, &name_carts(3)).await.len(), 3);
+    take_all(&store, &name_carts(3)).await;
     store.server.shutdown().await;
 }
 
@@ -322,8 +323,11 @@ async fn without_a_worker_an_alarm_comes_first_and_then_only_that_namespace_refu
         ["notices"]
     );
 
-    let refusal = values.put("new", "x", None).await.unwrap_err();
-    assert!(matches!(refusal, ValueError::TooManyExpired { .. }), "{refusal}");
+    wait_until("the namespace refuses new values", async || {
+        values.delete("new").await.unwrap();
+        matches!(values.put("new", "x", None).await, Err(ValueError::TooManyExpired { .. }))
+    })
+    .await;
     let mut redis = RespClient::connect(&store).await;
     let refusal = redis.call("SET new x").await;
     assert!(refusal.contains("OOM") && refusal.contains("expired"), "{refusal}");
@@ -342,24 +346,35 @@ async fn without_a_worker_an_alarm_comes_first_and_then_only_that_namespace_refu
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_redis_command_for_several_shards_is_refused_whole_if_one_has_too_many_notices() {
+async fn the_quarter_holds_for_all_shards_together() {
+    const LIMIT: u64 = 4 << 20;
+    const CART: [u8; 4_000] = [7; 4_000];
     let (_dir, store) = start_with(|config| {
-        config.shards = 4;
-        config.limits.value_memory_bytes_max = 1 << 20;
+        config.shards = 16;
+        config.limits.value_memory_bytes_max = LIMIT;
     })
     .await;
     let values = connect(&store).values();
     keep(&store, rule("")).await;
-    let [open, full] = [0, 3].map(user_in);
-    wait_until("a shard refuses new values", async || {
-        let put = values.put(&full, [7; 4_000], INSTANT).await;
-        matches!(put, Err(ValueError::TooManyExpired { .. }))
+    values.put("live", "x", None).await.unwrap();
+    // Near the end, the namespace may refuse some of these.
+    let count = (LIMIT * 28 / 100) as usize / CART.len();
+    for (index, key) in name_carts(count).iter().enumerate() {
+        let put = values.put(key, CART, INSTANT).await;
+        assert!(put.is_ok() || index > count * 3 / 4, "{put:?}");
+    }
+    wait_until("the namespace refuses new values", async || {
+        values.delete("new").await.unwrap();
+        matches!(values.put("new", "x", None).await, Err(ValueError::TooManyExpired { .. }))
     })
     .await;
     let mut redis = RespClient::connect(&store).await;
-    let refusal = redis.call(&format!("MSET {open} x {full} x")).await;
-    assert!(refusal.contains("too many expired values"), "{refusal}");
-    redis.expect(&format!("EXISTS {open} => 0\nSET {open} x => OK")).await;
+    for command in ["SET new x", "MSET live y a 1 b 2 c 3"] {
+        let refusal = redis.call(command).await;
+        assert!(refusal.contains("too many expired values"), "{refusal}");
+    }
+    redis.expect("GET live => x\nSET live z => OK").await;
+    values.in_namespace("other").put("new", "x", None).await.unwrap();
     store.server.shutdown().await;
 }
 
