@@ -16,6 +16,8 @@ use switchboard_engine::{
 use super::{command_generator::CommandSet, runner::RunFailure};
 
 const NAMESPACE: &[u8] = b"carts";
+/// Under load, a store commits a longer ack in several entries.
+const ACKED_IDS_MAX: usize = 8;
 
 /// The commands of one entry. An embedded store has the newest format, and no method that flushes.
 pub(super) fn generate_notice_commands(
@@ -34,6 +36,7 @@ pub(super) fn generate_notice_commands(
     }
     let mut notices = list_notices(shard);
     notices.retain(|_| random.one_in(2));
+    notices.truncate(ACKED_IDS_MAX);
     if !notices.is_empty() && random.one_in(5) {
         let ids = notices.iter().map(NoticeInfo::id).collect();
         return vec![Command::AckNotices(AckNotices { namespace, ids })];

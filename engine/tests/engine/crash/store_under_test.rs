@@ -192,9 +192,14 @@ impl StoreUnderTest {
     /// Ticks only while something has expired, so that no other surplus entry passes as a tick.
     fn apply_ticks_up_to(&mut self, index: u64) {
         let now_ms = self.clock.unix_ms();
+        let had_backlog = self.reference.shard.has_expiry_backlog(now_ms);
         while self.applied() < index
             && self.reference.shard.next_due_ms().is_some_and(|due_ms| due_ms <= now_ms)
         {
+            self.apply_entry(now_ms, vec![Command::Tick]);
+        }
+        // The store ends the work on a backlog with one more tick.
+        if had_backlog && self.applied() < index {
             self.apply_entry(now_ms, vec![Command::Tick]);
         }
     }

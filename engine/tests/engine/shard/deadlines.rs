@@ -8,7 +8,7 @@ use switchboard_engine::{
     directory::DEADLINE_NAMESPACE,
     internal::{
         AccessChange, AccessCommand, AccessMark, Ack, Command, Enqueue, Erase, HandOverCommand,
-        Purge, Reply, ShardRange, ValueKey, ValueOutcome,
+        Purge, Reply, ShardRange, ValueKey, ValueOutcome, limits::USER_VALUES_MAX,
     },
 };
 
@@ -160,6 +160,18 @@ fn a_repeated_refused_or_blocked_send_sets_no_deadline() {
     let blocked = enqueue_reply(shard.propose(message(0, 4)));
     assert_eq!((blocked.status, blocked.expires_at_ms), (first.status, first.expires_at_ms));
     assert_eq!(list_deadlines(&shard.replica.shard, b"bob"), []);
+}
+
+#[test]
+fn a_recipient_has_a_limit_for_deadlines_that_outlive_their_messages() {
+    let mut shard = TestShard::in_format_11();
+    let purge = Command::Purge(Purge { device: device("bob", 1), reason: "test".into() });
+    for first in (0..USER_VALUES_MAX).step_by(256) {
+        let messages = (first..first + 256).map(|number| message(1, number));
+        shard.driver.propose(&[&shard.replica], &Vec::from_iter(messages.chain([purge.clone()])));
+    }
+    let Reply::Value(reply) = shard.propose(message(1, USER_VALUES_MAX)) else { panic!() };
+    assert_eq!(reply.outcome, ValueOutcome::UserFull);
 }
 
 #[test]

@@ -201,6 +201,17 @@ fn with_too_many_notices_only_their_namespace_refuses_and_only_new_values() {
 }
 
 #[test]
+fn a_notice_counts_with_its_body_on_the_disk() {
+    let mut shard = KeepingShard::new();
+    shard.propose([put(cart("large"), vec![0; 20_000], 1)]);
+    shard.settle_after(1);
+    let mut shard = shard.reload();
+    assert!(shard.one.shard.has_too_many_notices(CARTS.as_bytes(), 80_000));
+    shard.propose([ack_notices(CARTS, shard.ids())]);
+    assert_eq!(shard.one.shard.expiry_rule(CARTS.as_bytes()).unwrap().memory_bytes, 0);
+}
+
+#[test]
 fn a_full_shard_makes_notices_and_admits_what_removes_them() {
     let mut shard = KeepingShard::new();
     shard.propose([put(cart("a"), "kept", 5)]);
@@ -279,7 +290,9 @@ fn a_notice_lives_from_its_making_and_a_new_lifetime_holds_for_later_ones() {
     assert_eq!(shard.texts(), ["long", "short"]);
     shard.settle_after(10);
     assert_eq!(shard.texts(), ["long"]);
+    assert_eq!(shard.one.shard.count_dropped_notices(), 1);
     shard.settle_after(89);
+    assert_eq!(shard.one.shard.count_dropped_notices(), 2);
     assert_eq!(shard.texts(), NO_TEXTS);
     assert_eq!(shard.one.shard.next_due_ms(), None);
 }
