@@ -105,6 +105,19 @@ fn a_value_comes_again_after_its_lease_unless_it_is_acknowledged() {
 }
 
 #[test]
+fn a_take_writes_nothing_for_the_expiries_of_another_namespace() {
+    let (store, clock) = start();
+    put_many(store.values(), 100, SECOND);
+    carts(&store).put("cart", "", 2 * SECOND).unwrap();
+    clock.advance(SECOND);
+    let before = store.state_hash();
+    assert!(carts(&store).take_expired(AT_ONCE).unwrap().is_empty());
+    assert_eq!(store.state_hash(), before);
+    clock.advance(SECOND);
+    assert_eq!(keys(&carts(&store).take_expired(AT_ONCE).unwrap()), ["cart"]);
+}
+
+#[test]
 fn a_receipt_travels_as_text_and_deletes_only_its_own_value() {
     let (store, clock) = start();
     let carts = carts(&store);
