@@ -45,11 +45,8 @@ pub struct RoomChange {
 }
 
 impl RoomChange {
-    /// A change counts only if an operator sees it, and if it shows in whole MiB.
+    /// A change counts only if it shows in whole MiB.
     fn direction(self) -> Ordering {
-        if ShownBytes(self.bytes_before).to_string() == ShownBytes(self.bytes_after).to_string() {
-            return Ordering::Equal;
-        }
         (self.bytes_after >> 20).cmp(&(self.bytes_before >> 20))
     }
 
@@ -59,12 +56,18 @@ impl RoomChange {
     }
 
     fn describe(self, subject: &str) -> String {
-        let before = ShownBytes(self.bytes_before);
-        let after = ShownBytes(self.bytes_after);
+        let before = ShownBytes(self.bytes_before).to_string();
+        let after = ShownBytes(self.bytes_after).to_string();
+        let change = if before == after {
+            let difference = ShownBytes(self.bytes_before.abs_diff(self.bytes_after));
+            format!("by {difference} to {after}")
+        } else {
+            format!("from {before} to {after}")
+        };
         match self.direction() {
-            Ordering::Greater => format!("{subject} rises from {before} to {after}"),
-            Ordering::Equal => format!("{subject} stays at {before}"),
-            Ordering::Less => format!("warning: {subject} falls from {before} to {after}"),
+            Ordering::Greater => format!("{subject} rises {change}"),
+            Ordering::Equal => format!("{subject} stays at {after}"),
+            Ordering::Less => format!("warning: {subject} falls {change}"),
         }
     }
 }

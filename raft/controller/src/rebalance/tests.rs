@@ -164,6 +164,12 @@ fn zones_come_before_room() {
 }
 
 #[test]
+fn a_loss_of_room_that_rounding_would_hide_is_a_warning() {
+    let change = crate::RoomChange { bytes_before: 1_175 << 20, bytes_after: 1_080 << 20 };
+    assert_eq!(change.to_string(), "warning: the room in memory falls by 95.0 MiB to 1.1 GiB");
+}
+
+#[test]
 fn the_zone_that_needs_a_node_is_named() {
     let plan = rebalance(&mut sized_cluster(&[100; 5], "abcab", &[0; 8]));
     assert_eq!(plan.remarks[0], "the room in memory stays at 100.0 MiB");
