@@ -82,25 +82,24 @@ test("a draft survives the Enter of an input method, a second click and a reload
   assert.equal(await field.inputValue(), "日本");
 });
 
-test("a reload keeps the quote and the edit of a draft, and names its lost files", async (t) => {
+test("a reload keeps the quote of a draft, names its lost files, and stores no message", async (t) => {
   const device = await receive(t, "reloads", "a question");
   await chat.write("tpyo");
   await chat.choose(0, "Reply");
   await field.fill("an answer");
   await chat.attach({ name: "plan.txt", mimeType: "text/plain", buffer: Buffer.from("plan") });
   await chat.choose(1, "Edit");
-  await field.fill("typo");
   const warning = page.getByText(/The reload has not kept your files.*plan\.txt/);
   for (let reloads = 0; reloads < 2; reloads++) {
     await page.reload();
     await warning.waitFor();
-    await eventually(async () => assert.equal(await field.inputValue(), "typo"));
+    await eventually(async () => assert.equal(await field.inputValue(), "an answer"));
+    assert.doesNotMatch(await page.evaluate(() => JSON.stringify(sessionStorage)), /tpyo|a question/);
   }
-  await chat.press("Send");
   await page.getByText(/^Reply to/).waitFor();
   await chat.checkAccessibility();
   await chat.press("Send");
-  await expectHistory(device, "me", ["a question", "typo", "an answer"]);
+  await expectHistory(device, "me", ["a question", "tpyo", "an answer"]);
   const { messages } = await device.history("me");
   assert.deepEqual(messages[2].details, { reply: { user: "reloads", id: messages[0].id } });
   assert.ok(await warning.isHidden());

@@ -360,6 +360,10 @@ impl Backup {
     ) {
         let Some(update) = &mut self.update else { return };
         let Some((_, operation)) = update.request.take_if(|it| it.0 == id) else { return };
+        if self.stored.failure == Some(RecoveryError::Unavailable as u32) {
+            self.change().failure = None;
+            io.emit(MessengerEvent::RecoveryChanged);
+        }
         let needs_key = self.stored.needs_key && self.recovery_key(account).is_none();
         let result = check_response(response).and_then(|response| match operation {
             Operation::ReadIndex if needs_key => self.admit_first_key(&response),
@@ -385,7 +389,10 @@ impl Backup {
         if !self.may_back_up(account, contacts) || (cipher.is_none() && !stored.key.is_empty()) {
             return Err(RecoveryError::NotLinked);
         }
-        if key_version_of(&old.data) > stored.key_version && !stored.is_key_new {
+        // Before a deletion is repeated, another device may have made a new backup.
+        let is_repeated_deletion = stored.key.is_empty() && !stored.is_requested;
+        let replaces_any_key = stored.is_key_new && !is_repeated_deletion;
+        if key_version_of(&old.data) > stored.key_version && !replaces_any_key {
             return Err(RecoveryError::WrongKey);
         }
         let mut data = stored.key_version.to_le_bytes().to_vec();

@@ -18,10 +18,10 @@ import { VoiceRecorder } from "./voice_recorder.js";
  */
 
 /**
- * What a reload keeps beside the text. Messages are only named, so that a deleted one leaves no copy.
+ * What a reload keeps beside the text. A message is only named, and an edit is not kept, so that a
+ * deleted message leaves no copy.
  * @typedef {object} StoredContext
  * @property {{from: string, id: string}} [quoted]
- * @property {{id: string, text: string}} [edit]
  * @property {string[]} [fileNames]
  */
 
@@ -33,18 +33,14 @@ const field = find("message", "textarea");
  * Returns no entry for an empty draft.
  * @param {string} user @param {Draft} draft @returns {[string, string, StoredContext][]}
  */
-function toStoredDraft(user, { text, quoted, edit, files = [], lostFiles = [] }) {
+function toStoredDraft(user, { text, quoted, files = [], lostFiles = [] }) {
   const fileNames = [...lostFiles, ...files.map(({ name }) => name)];
-  if (!text && !quoted && !edit && fileNames.length === 0) return [];
-  const context = {
-    quoted: quoted && { from: quoted.from, id: quoted.id },
-    edit: edit && { id: edit.message.id, text: edit.text },
-    fileNames,
-  };
+  if (!text && !quoted && fileNames.length === 0) return [];
+  const context = { quoted: quoted && { from: quoted.from, id: quoted.id }, fileNames };
   return [[user, text, context]];
 }
 
-/** The text box, with a draft for each conversation. A reload of the tab keeps all but files. */
+/** The text box, with a draft for each conversation. A reload keeps its text and its quote. */
 export class Composer {
   #session;
   #uploads;
@@ -124,7 +120,7 @@ export class Composer {
     const stored = JSON.parse(sessionStorage.getItem(key) ?? "[]");
     for (const [user, text, context = {}] of stored) {
       this.#drafts.set(user, { text, lostFiles: context.fileNames });
-      this.#loadContext(this.#draftFor(user), context).catch(showError);
+      this.#loadQuote(this.#draftFor(user), context).catch(showError);
     }
     const store = () => {
       const drafts = [...this.#drafts].flatMap(([user, draft]) => toStoredDraft(user, draft));
@@ -140,12 +136,10 @@ export class Composer {
   }
 
   /** @param {Draft} draft @param {StoredContext} context */
-  async #loadContext(draft, { quoted, edit }) {
+  async #loadQuote(draft, { quoted }) {
     const { messenger } = this.#session;
     const original = quoted && (await messenger.message(quoted.from, quoted.id));
-    const edited = edit && (await messenger.message(messenger.user, edit.id));
     if (original && !original.deleted) draft.quoted ??= original;
-    if (edited && !edited.deleted) draft.edit ??= { message: edited, text: edit.text };
     this.#render();
   }
 

@@ -158,6 +158,28 @@ fn a_failed_deletion_of_the_backup_is_repeated() {
 }
 
 #[test]
+fn a_repeated_deletion_spares_the_newer_backup_of_another_device() {
+    let (mut world, _, bob) = quick_friends(1, 100);
+    let laptop = world.link(bob);
+    world.back_up(bob);
+    world.set_storage_error(Some(Code::Internal));
+    world.change(bob, ContentCall::DeleteBackup);
+    world.disconnect(bob);
+    world.set_storage_error(None);
+    world.wait(60_000);
+    world.change(laptop, ContentCall::BackUp { new_key: true });
+    let key = world.state(laptop).recovery_status().key.unwrap();
+    world.lose(laptop);
+
+    // The device does not learn of the new key.
+    world.sleep(bob, 31 * DAY_MS);
+    world.connect(bob);
+    world.lose(bob);
+    let new = world.recover("bob", None, &key);
+    assert_eq!(world.texts(new, "alice"), ["hello", "hi"]);
+}
+
+#[test]
 fn a_restored_device_learns_what_was_read_after_the_backup() {
     use MessageState::{Read, ReadReported, Unread};
     for is_sender_away in [false, true] {
