@@ -79,18 +79,17 @@ impl Backups {
         let groups = if groups.is_empty() { self.all_groups() } else { groups };
         let groups = self.local_groups(groups)?;
         let permit = self.acquire_backup_permit()?;
-        let (messages, receiver) = mpsc::channel(limits::BACKUP_CHUNKS_AHEAD_MAX);
+        let (messages, last_message, stream) = open_backup_stream();
         let this = self.clone();
         self.shutdown.spawn(async move {
             let token = this.shutdown.token();
             let sent = token.run_until_cancelled(this.send_backup(groups, shards, &messages)).await;
             if let Err(error) = sent.unwrap_or_else(|| Err(errors::shutting_down())) {
-                // Does not wait for a client that reads slowly.
-                let _ = messages.try_send(Err(error));
+                last_message.send(Err(error));
             }
             drop(permit);
         });
-        Ok(ReceiverStream::new(receiver))
+        Ok(stream)
     }
 
     async fn send_backup(
@@ -206,6 +205,16 @@ impl Backups {
         all.sort_by_key(|group| (group.id() == META_GROUP, group.id()));
         Ok(all)
     }
+}
+
+/// A reserved place in a stream. It lets a failed backup tell its reason to a slow client, without
+/// waiting for that client.
+type LastMessage<T> = mpsc::OwnedPermit<Result<T, Status>>;
+
+fn open_backup_stream<T>() -> (StreamSender<T>, LastMessage<T>, ResponseStream<T>) {
+    let (messages, receiver) = mpsc::channel(limits::BACKUP_CHUNKS_AHEAD_MAX + 1);
+    let last_message = messages.clone().try_reserve_owned().expect("the channel is empty");
+    (messages, last_message, ReceiverStream::new(receiver))
 }
 
 fn verify_replica(group: GroupId, shard: &Shard) -> v1::VerifyResponse {
@@ -347,5 +356,24 @@ impl BackupNote {
             meta.gateways().next().is_some()
                 || meta.other_gateways().any(|(_, cell)| cell.last_incarnation != 0)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_that_reads_slowly_learns_why_its_backup_has_failed() {
+        let (messages, last_message, stream) = open_backup_stream();
+        while messages.try_send(Ok("a chunk")).is_ok() {}
+        last_message.send(Err(errors::split_under_way()));
+
+        let mut receiver = stream.into_inner();
+        for _ in 0..limits::BACKUP_CHUNKS_AHEAD_MAX {
+            assert_eq!(receiver.try_recv().unwrap().unwrap(), "a chunk");
+        }
+        let error = receiver.try_recv().unwrap().unwrap_err();
+        assert_eq!(error.message(), errors::split_under_way().message());
     }
 }
