@@ -33,7 +33,8 @@ pub use crate::{
         DeviceSessions, GatewayInfo, HandOver, HandOverPhase, LoginStatus, MailboxHistory,
         MemoryGauge, MemoryLevel, MemoryLevels, MetaState, NodeInfo, NodeRole, Placement,
         PublishedKeyStatus, RevokedSessions, SenderAccess, SessionRecord, ShardSplit, StateMemory,
-        StoredReport, UserPresence, ValueDraft, ValuePage, ValueSubscription, parse_integer,
+        StoredReport, UserPresence, ValueDraft, ValuePage, ValueSubscription, format_bytes,
+        parse_integer,
     },
     storage::{
         backup, checkpoint::CheckpointMeta, hold_data_dir, owner, scrub, sections::SectionError,

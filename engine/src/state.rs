@@ -45,7 +45,7 @@ pub use growth::{MemoryGauge, MemoryLevel, MemoryLevels};
 pub(crate) use header::GroupHeader;
 pub use header::{HandOver, HandOverPhase};
 pub(crate) use marks::MarkBuckets;
-pub use memory::StateMemory;
+pub use memory::{StateMemory, format_bytes};
 pub(crate) use messaging::access::AccessTable;
 pub use messaging::access::{AccessMarks, AccessStatus, SenderAccess, StoredReport};
 pub(crate) use messaging::dedup::{

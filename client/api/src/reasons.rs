@@ -51,7 +51,7 @@ reasons! {
         /// The store has reached its memory limit, or the values have reached theirs. Try again when
         /// messages have been read, or data has been deleted.
         MEMORY_FULL,
-        /// No memory is left for a message's deadline, so the message is not stored. Take and
+        /// No room is left for a message's deadline, so the message is not stored. Take and
         /// acknowledge the notices of missed deadlines.
         TOO_MANY_DEADLINES,
         /// The port is full. Nothing happened. Use an open connection, or another node.

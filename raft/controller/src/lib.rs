@@ -63,7 +63,7 @@ pub use self::{
     host::{ControllerHost, NodeReport},
     move_steps::{MoveStepReport, MoveStepRequest, take_move_step},
     rebalance::{RebalancePlan, RoomChange, SplitAdvice, plan_rebalance},
-    room::{ShownBytes, measure_room_bytes},
+    room::measure_room_bytes,
     view::{NodeFault, PlacementView, ResourceBytes, find_majority_zone},
 };
 

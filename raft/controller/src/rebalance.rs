@@ -5,7 +5,7 @@ mod tests;
 
 use std::{cmp::Ordering, collections::BTreeMap, fmt};
 
-use switchboard_engine::internal::ReplicaMove;
+use switchboard_engine::internal::{ReplicaMove, format_bytes};
 use switchboard_raft::NodeId;
 
 use crate::{
@@ -14,9 +14,7 @@ use crate::{
     limits::REPLICAS_PER_SHARD,
     list_ids,
     planner::{plan_round, plan_rounds},
-    room::{
-        Bottleneck, CLEAR_GAIN_FACTOR, MemoryRoom, ShownBytes, measure_disk_room, measure_room,
-    },
+    room::{Bottleneck, CLEAR_GAIN_FACTOR, MemoryRoom, measure_disk_room, measure_room},
     scale::{EQUAL_NODES_FACTOR, LoadScale},
     view::{PlacementView, Resource, Weighing},
 };
@@ -56,10 +54,10 @@ impl RoomChange {
     }
 
     fn describe(self, subject: &str) -> String {
-        let before = ShownBytes(self.bytes_before).to_string();
-        let after = ShownBytes(self.bytes_after).to_string();
+        let before = format_bytes(self.bytes_before);
+        let after = format_bytes(self.bytes_after);
         let change = if before == after {
-            let difference = ShownBytes(self.bytes_before.abs_diff(self.bytes_after));
+            let difference = format_bytes(self.bytes_before.abs_diff(self.bytes_after));
             format!("by {difference} to {after}")
         } else {
             format!("from {before} to {after}")
@@ -143,7 +141,7 @@ fn explain_unused_room(
         format!(
             "no node is near a limit, so the load counts more than the room. Once a node is half \
              full, another rebalance raises the room to about {}",
-            ShownBytes(best_bytes)
+            format_bytes(best_bytes)
         )
     })
 }

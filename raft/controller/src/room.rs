@@ -6,6 +6,7 @@
 
 use std::{collections::BTreeMap, fmt};
 
+use switchboard_engine::internal::format_bytes;
 use switchboard_raft::NodeId;
 
 use crate::{
@@ -21,21 +22,6 @@ pub(crate) const CLEAR_GAIN_FACTOR: f64 = 1.15;
 const LARGE_SHARD_SHARE: f64 = 0.75;
 /// and this multiple of the other shards' average.
 const LARGE_SHARD_FACTOR: u64 = 2;
-
-/// Shows a size as the console's bar of memory does, with one decimal in the largest unit.
-pub struct ShownBytes(pub u64);
-
-impl fmt::Display for ShownBytes {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
-        match units.into_iter().find(|(shift, _)| self.0 >> shift > 0) {
-            Some((shift, unit)) => {
-                write!(f, "{:.1} {unit}", self.0 as f64 / (1_u64 << shift) as f64)
-            }
-            None => write!(f, "{} B", self.0),
-        }
-    }
-}
 
 pub(crate) struct MemoryRoom {
     pub(crate) bytes: u64,
@@ -223,8 +209,8 @@ impl fmt::Display for Bottleneck {
                 f,
                 "shard {shard} limits the room: it has {} in memory, and the average of the \
                  others is at most {}",
-                ShownBytes(*bytes),
-                ShownBytes(*average_bytes)
+                format_bytes(*bytes),
+                format_bytes(*average_bytes)
             ),
             Self::Zones(zones) => {
                 let names = zones.iter().map(|zone| format!("`{}`", zone.escape_debug()));
@@ -248,7 +234,7 @@ impl fmt::Display for Bottleneck {
                     f,
                     "{} {verb} the room: {subject} has memory for {} of data",
                     list_ids("node", nodes.iter()),
-                    ShownBytes(*limit_bytes)
+                    format_bytes(*limit_bytes)
                 )
             }
         }

@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use chrono::DateTime;
 use switchboard_api::limits::USER_BYTES_MAX;
+pub use switchboard_engine::internal::format_bytes;
 use uuid::Uuid;
 
 /// `USER` or `USER/DEV`.
@@ -110,15 +111,6 @@ pub fn format_node(node_id: u64) -> String {
 /// A value, or a dash if it is unknown.
 pub fn format_option(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
-}
-
-/// Formats a size in the largest unit in which the number is at least 1.
-pub fn format_bytes(bytes: u64) -> String {
-    let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
-    match units.into_iter().find(|(shift, _)| bytes >> shift > 0) {
-        Some((shift, unit)) => format!("{:.1} {unit}", bytes as f64 / (1_u64 << shift) as f64),
-        None => format!("{bytes} B"),
-    }
 }
 
 /// Formats an error followed by its causes. Causes that its message already contains are left out.

@@ -56,8 +56,8 @@ impl v1::enqueue_response::Result {
             DeadlineRefusal::UnknownDevice => None,
             DeadlineRefusal::NoMemory => Some((
                 reasons::TOO_MANY_DEADLINES,
-                "no memory is left for a deadline: take and acknowledge the notices of missed ones, \
-                 or send without a deadline",
+                "no room is left for a deadline, in memory or at this recipient: take and \
+                 acknowledge the notices of missed ones, or send without a deadline",
             )),
             // A node of release 0.8.0 gives no reason.
             DeadlineRefusal::FormatTooOld | DeadlineRefusal::Unspecified => {

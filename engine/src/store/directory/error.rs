@@ -135,11 +135,12 @@ pub enum DirectoryError {
     /// Only the notice of a deadline has a note.
     #[error("a note needs a deadline: set one, or leave the note out")]
     NoteWithoutDeadline,
-    /// The notices of missed deadlines take a quarter of the memory for values, or that memory is full.
-    /// The message is not stored. Messages without a deadline are not affected.
+    /// The notices of missed deadlines take a quarter of the memory for values, that memory is full,
+    /// or the recipient has 65,536 open deadlines. The message is not stored. Messages without a
+    /// deadline are not affected.
     #[error(
-        "no memory is left for a deadline: take and acknowledge the notices of missed ones, or send \
-         without a deadline"
+        "no room is left for a deadline, in memory or at this recipient: take and acknowledge the \
+         notices of missed ones, or send without a deadline"
     )]
     TooManyDeadlines,
     /// An option of a [take](super::Directory::take_expired) is too small or too large.

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use switchboard_api::{reasons, v1};
 use switchboard_controller::{
-    MoveStepReport, PlacementView, RebalancePlan, ShownBytes, SplitAdvice, checks, plan_rebalance,
+    MoveStepReport, PlacementView, RebalancePlan, SplitAdvice, checks, plan_rebalance,
 };
 use switchboard_engine::{
     CommandStatus,
-    internal::{ActiveMove, BeginMoves, Command, ReplicaMove, Reply},
+    internal::{ActiveMove, BeginMoves, Command, ReplicaMove, Reply, format_bytes},
 };
 use switchboard_node::{StreamSender, end_with_shutdown_error};
 use tokio::task::spawn_blocking;
@@ -225,7 +225,7 @@ impl Placement {
             Some(bytes) => format!(
                 "on these nodes, only a split would give more room, up to {}: {steps}. A split \
                  does not divide the data of one user or hash tag",
-                ShownBytes(bytes)
+                format_bytes(bytes)
             ),
         };
         let advice = format!("{advice}. Shards cannot be merged afterwards");
