@@ -14,10 +14,7 @@ const INTRODUCTION: &str = "\
 # Alarms and problems
 
 `cluster status`, `top` and the console list all of these; see [Monitor](../operations/monitor.md#inspect-a-cluster).
-While clients are refused, `cluster status` exits with 1, and the console shows a critical problem. After three minutes,
-the alert `SwitchboardClientsRefused` fires.
 ";
-const COLUMNS: &str = "clients are refused | exit code | alert |";
 
 const REFUSAL_ALERT: &str = "SwitchboardClientsRefused";
 const ALARM_ALERT: &str = "SwitchboardAlarmRaised";
@@ -57,14 +54,12 @@ fn raise(name: &str, server: &str, refuses_clients: bool) -> ClusterProblem {
     find_problems(&view).remove(0)
 }
 
-/// Each value that a process can report for "clients are refused", with the words for the page.
-fn list_verdicts(kind: &AlarmKind) -> Vec<(bool, String)> {
+/// Each value that a process can report for "clients are refused".
+fn list_verdicts(kind: &AlarmKind) -> &'static [bool] {
     match kind.effect {
-        AlarmEffect::Warning | AlarmEffect::Failure => vec![(false, "no".to_owned())],
-        AlarmEffect::Refusal => vec![(true, "yes".to_owned())],
-        AlarmEffect::RefusalIf(condition) => {
-            vec![(true, format!("yes, if {condition}")), (false, "otherwise no".to_owned())]
-        }
+        AlarmEffect::Warning | AlarmEffect::Failure => &[false],
+        AlarmEffect::Refusal => &[true],
+        AlarmEffect::RefusalIf(_) => &[true, false],
     }
 }
 
@@ -73,7 +68,7 @@ fn the_exit_code_the_console_and_the_alert_agree_on_every_alarm() {
     for kind in ALARM_KINDS {
         let name = kind.name;
         for server in kind.servers {
-            for (is_refusing, _) in list_verdicts(kind) {
+            for &is_refusing in list_verdicts(kind) {
                 let problem = raise(name, server, is_refusing);
                 let must_fail = is_refusing || kind.effect == AlarmEffect::Failure;
                 assert_eq!(problem.is_failure, must_fail, "{name} of {server}");
@@ -121,47 +116,56 @@ fn the_servers_raise_exactly_the_listed_alarms() {
 }
 
 fn describe_alarms(rules: &AlertRules) -> String {
-    let mut table = format!("| alarm | of | meaning | {COLUMNS}\n|---|---|---|---|---|---|\n");
+    let alert = rules.describe(ALARM_ALERT);
+    let backup_alert = rules.describe(BACKUP_ALERT);
+    let mut text = format!(
+        "An alarm that refuses no clients fires {alert}, but `{BACKUP}` fires\n{backup_alert}.\n\n\
+         | alarm | of | meaning | effect |\n|---|---|---|---|\n"
+    );
     for kind in ALARM_KINDS {
         let servers = kind.servers.join(", ");
-        let mut subject = format!("`{}` | {servers} | {}", kind.name, kind.meaning.trim());
-        for (is_refusing, verdict) in list_verdicts(kind) {
-            let problem = raise(kind.name, kind.servers[0], is_refusing);
-            let exit_code = u8::from(problem.is_failure);
-            let alert = match kind.name {
-                _ if problem.refuses_clients => rules.describe(REFUSAL_ALERT),
-                BACKUP => rules.describe(BACKUP_ALERT),
-                _ => rules.describe(ALARM_ALERT),
-            };
-            table += &format!("| {subject} | {verdict} | {exit_code} | {alert} |\n");
-            subject = "| |".to_owned();
-        }
+        let effect = match kind.effect {
+            AlarmEffect::Warning => "warns".to_owned(),
+            AlarmEffect::Failure => "fails".to_owned(),
+            AlarmEffect::Refusal => "refuses".to_owned(),
+            AlarmEffect::RefusalIf(condition) => format!("refuses if {condition}"),
+        };
+        text += &format!("| `{}` | {servers} | {} | {effect} |\n", kind.name, kind.meaning.trim());
+    }
+    text
+}
+
+fn describe_problems(rules: &AlertRules) -> String {
+    let mut table = "| problem | effect | own alert |\n|---|---|---|\n".to_owned();
+    for kind in PROBLEM_KINDS {
+        let effect = match kind.impact {
+            Impact::Refusal => "refuses",
+            Impact::NotMember => "fails; only that node refuses clients",
+            Impact::Failure => "fails",
+            Impact::Warning | Impact::Notice => "warns",
+        };
+        let alert = kind.alert.map(|it| rules.describe(it)).unwrap_or_default();
+        table += &format!("| {} | {effect} | {alert} |\n", kind.meaning.trim());
     }
     table
 }
 
-fn describe_problems(rules: &AlertRules) -> String {
-    let mut table = format!("| problem | {COLUMNS}\n|---|---|---|---|\n");
-    for kind in PROBLEM_KINDS {
-        let (verdict, refusal_alert) = match kind.impact {
-            Impact::Refusal => ("yes", Some(REFUSAL_ALERT)),
-            Impact::NotMember => ("only by that node", None),
-            Impact::Failure | Impact::Warning | Impact::Notice => ("no", None),
-        };
-        let exit_code = u8::from(kind.impact.is_failure());
-        let alerts = refusal_alert.into_iter().chain(kind.alert).map(|it| rules.describe(it));
-        let alerts = alerts.reduce(|all, next| format!("{all}, {next}"));
-        let alerts = alerts.as_deref().unwrap_or("none");
-        table += &format!("| {} | {verdict} | {exit_code} | {alerts} |\n", kind.meaning.trim());
-    }
-    table
+fn describe_effects(rules: &AlertRules) -> String {
+    let alert = rules.describe(REFUSAL_ALERT);
+    format!(
+        "One that *warns* leaves the exit code of `cluster status` at 0, and one that *fails* makes it \
+         1. One that *refuses* clients\nfails too, is critical in the console, and fires {alert} \
+         after three minutes. If its\ncondition does not hold, it warns.\n"
+    )
 }
 
 #[test]
 fn the_reference_of_alarms_matches_the_code() {
     let rules = AlertRules::read();
+    let effects = describe_effects(&rules);
     let alarms = describe_alarms(&rules);
     let problems = describe_problems(&rules);
-    let page = format!("{INTRODUCTION}\n## Alarms\n\n{alarms}\n## Other problems\n\n{problems}");
+    let page =
+        format!("{INTRODUCTION}{effects}\n## Alarms\n\n{alarms}\n## Other problems\n\n{problems}");
     check_reference_page("alarms", &page);
 }

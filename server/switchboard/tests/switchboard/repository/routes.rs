@@ -9,10 +9,10 @@ const INTRODUCTION: &str = "\
 
 Each route needs an [API key](../http-api.md#keys) with its scope. `GET /v1/openapi.json` also describes the fields.
 
-A route with *pages* answers with `next_cursor`. Unless that is `null`, ask again with `?cursor=` and its value.
+A route that answers *in pages* does so with `next_cursor`. Unless that is `null`, ask again with `?cursor=` and its value.
 
-| route | does | scope | pages |
-|---|---|---|---|
+| route | does | scope |
+|---|---|---|
 ";
 
 fn format_row(method: &str, path: &str, operation: &Value) -> String {
@@ -24,8 +24,8 @@ fn format_row(method: &str, path: &str, operation: &Value) -> String {
         if scopes.is_empty() { "none".to_owned() } else { format!("`{}`", scopes.join("` or `")) };
     let mut parameters = operation["parameters"].as_array().into_iter().flatten();
     let has_pages = parameters.any(|parameter| parameter["name"] == "cursor");
-    let pages = if has_pages { "yes" } else { "no" };
-    format!("| `{method} {path}` | {summary} | {scope} | {pages} |\n")
+    let pages = if has_pages { ", in pages" } else { "" };
+    format!("| `{method} {path}` | {summary}{pages} | {scope} |\n")
 }
 
 #[test]
