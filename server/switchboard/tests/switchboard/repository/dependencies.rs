@@ -67,7 +67,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("switchboard-chat", &["api", "transport", "sdk", "process"]),
     ("switchboard-pipe", &["api", "engine"]),
     ("switchboard-loadgen", &["api", "transport", "sdk", "device", "process"]),
-    ("switchboard-output", &["api", "sdk", "process"]),
+    ("switchboard-output", &["engine", "api", "sdk", "process"]),
     (
         "switchboard-terminal",
         &["api", "transport", "core", "device", "messenger", "process", "output"],
