@@ -9,6 +9,7 @@
 mod back_end;
 mod campaign_clients;
 mod devices;
+mod expiries;
 mod full_memory;
 mod large_steps;
 mod operator;
@@ -98,6 +99,9 @@ pub(crate) const STORIES: &[Story] = &[
     story!("slow-upload", Long, Outside, slow_clients::upload_steadily),
     story!("slow-pipeline-reader", Long, Outside, slow_clients::read_pipelines_steadily),
     story!("large-transactions", Long, Outside, large_steps::replace_catalogue),
+    story!("carts", Long, App, expiries::carts::buy_or_release),
+    story!("flushed-carts", Long, App, expiries::carts::flush),
+    story!("deadlines", Long, App, expiries::deadlines::remind_of_unread),
     story!("device-traffic", Long, Outside, campaign_clients::run_device_traffic),
     story!("user-histories", Long, Recorder, campaign_clients::record_users),
     story!("value-histories", Long, Recorder, campaign_clients::record_values),

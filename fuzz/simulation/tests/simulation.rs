@@ -132,6 +132,12 @@ fn a_wake_up_that_is_lost_with_its_chat_process_is_found() {
 }
 
 #[test]
+fn a_cart_that_is_both_bought_and_released_is_found() {
+    let arguments = "--seconds=3 --faults=transfer --stories=carts";
+    assert_found("delete-gives-notice", arguments, "was settled in time, and gives a notice too");
+}
+
+#[test]
 fn a_stale_read_is_found() {
     let arguments = "--seed=3 --seconds=8 --faults=lone-node --stories=user-histories";
     assert_found("stale-read", arguments, "Linearizable per user");
