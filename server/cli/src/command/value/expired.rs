@@ -5,7 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use serde_json::{Value, json};
-use switchboard_api::{DEADLINE_NAMESPACE, v1::ExpiredValue};
+use switchboard_api::{
+    DEADLINE_NAMESPACE,
+    v1::{AckExpiredRequest, ExpiredValue, KeepExpiredRequest, TakeExpiredRequest},
+};
 use switchboard_engine::{
     ExpiryReceipt, TakeOptions,
     internal::{
@@ -20,7 +23,6 @@ use switchboard_output::{
 };
 use switchboard_process::{config::TimeUnit, telemetry};
 use switchboard_sdk::Client;
-use switchboard_wire as wire;
 
 use super::contents::{ValueContents, insert_bytes};
 use crate::command::{
@@ -87,7 +89,13 @@ impl KeepExpiredArgs {
             confirm_off(&client, &namespace, &name).await?;
         }
         let lifetime_ms = lifetime.map(|it| it.as_millis() as u64);
-        client.keep_expired(wire::encode_rule(namespace, lifetime)).await?;
+        let rule = KeepExpiredRequest {
+            namespace,
+            lifetime_ms: lifetime_ms.unwrap_or(0),
+            off: self.off,
+            ..Default::default()
+        };
+        client.keep_expired(rule).await?;
         let result = json!({ "namespace": self.scope.namespace, "lifetime_ms": lifetime_ms });
         output.print(&result, |_| match lifetime_ms {
             Some(ms) => {
@@ -132,8 +140,13 @@ impl TakeExpiredArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let namespace = self.scope.namespace();
         let options = TakeOptions::new().max(self.max).lease(self.lease).wait(self.wait);
-        let take = TakeRequest::new(&namespace, options).map_err(CommandError::usage)?;
-        let request = wire::encode_take(&take);
+        TakeRequest::new(&namespace, options).map_err(CommandError::usage)?;
+        let request = TakeExpiredRequest {
+            namespace: namespace.clone(),
+            max: self.max as u32,
+            lease_ms: self.lease.as_millis() as u64,
+            wait_ms: self.wait.as_millis() as u64,
+        };
         let client = self.scope.store.connect().await?;
         let notices = wait_for("the next expiry", client.take_expired(request)).await?;
         if namespace == DEADLINE_NAMESPACE {
@@ -210,8 +223,9 @@ impl AckExpiredArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.scope.store.connect().await?;
         for receipts in self.receipts.chunks(ACKED_NOTICES_MAX) {
-            let ack = wire::encode_ack(self.scope.namespace(), receipts.iter().copied());
-            client.ack_expired(ack).await?;
+            let namespace = self.scope.namespace();
+            let receipts = receipts.iter().map(ToString::to_string).collect();
+            client.ack_expired(AckExpiredRequest { namespace, receipts }).await?;
         }
         let count = self.receipts.len();
         output.print(&json!({ "receipts": count }), |_| format!("receipts acknowledged: {count}"))
