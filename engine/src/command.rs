@@ -38,7 +38,7 @@ pub use access::{
 pub use api_key::{AddApiKey, ApiKeyId, RemoveApiKey};
 pub use cell::{CellCommand, CellGateways};
 pub use cell_map::{CellId, CellInfo, CellMap, CellMove, CellPhase, ShardOwner};
-pub use deadline::{EnqueueWithDeadline, MessageDeadline};
+pub use deadline::{DeadlineData, EnqueueWithDeadline, MessageDeadline};
 pub use device::{ALL_DEVICES, DeviceId, PRIMARY_DEVICE, Session, is_valid_user};
 pub use device_keys::{ClaimKey, EnqueueForDevices, PublishKeys, SetDeviceList, SetListedDevices};
 pub use entry::{DecodedCommand, EntryBuilder, EntryReader, PushError};

@@ -99,7 +99,8 @@ pub mod types {
         },
         time::{Clock, ManualClock, SystemClock},
         value::{
-            ExpiryReceipt, Fields, SortedSet, ValueChange, ValueInfo, ValueKind, ValueLimitError, ValueStats,
+            ExpiryReceipt, Fields, SortedSet, ValueChange, ValueInfo, ValueKind, ValueLimitError,
+            ValueStats,
         },
     };
 }

@@ -19,7 +19,7 @@ use bytes::Bytes;
 pub(crate) use block::{
     BlockCell, BlockRef, EpochGuard, NAME_BYTES_MAX, RecordBlock, SIZE_CLASSES,
 };
-pub use deadline::{DEADLINE_NAMESPACE, DeadlineData};
+pub use deadline::DEADLINE_NAMESPACE;
 pub use expired::{ExpiredValue, ExpiryReceipt, expired_value, receipt_routing_hash};
 pub(crate) use field_tree::FieldTree;
 pub use fields::Fields;

@@ -1,13 +1,19 @@
-//! The command that stores a message together with its deadline.
+//! The command that stores a message together with its deadline, and the data of that deadline.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{AccessPolicy, CommandStatus, Enqueue, MessageKind, RecordRef};
+use super::{AccessPolicy, CommandStatus, DeviceId, Enqueue, MessageKind, RecordRef};
 use crate::{
     codec::{ByteReader, DecodeError, put_bytes_with_u16_len, put_varint, varint_len},
-    limits::NOTE_BYTES_MAX,
+    limits::{MESSAGE_ID_BYTES, NOTE_BYTES_MAX, SMALL_VALUE_BYTES_MAX, USER_BYTES_MAX},
     redacted::redacted_debug,
 };
+
+/// The bytes of a [`DeadlineData`] before its note.
+const HEAD_BYTES_MAX: usize = MESSAGE_ID_BYTES + 2 + 1 + USER_BYTES_MAX;
+
+// A deadline stays in memory, so it needs no location in the log.
+const _: () = assert!(HEAD_BYTES_MAX + NOTE_BYTES_MAX <= SMALL_VALUE_BYTES_MAX);
 
 /// The time within which a device of the recipient has to acknowledge a message.
 #[derive(Clone, PartialEq, Eq)]
@@ -79,5 +85,44 @@ impl EnqueueWithDeadline {
         let command =
             Self { deadline, memory_bytes_max, default_policy, device_list_version, enqueue };
         Ok((command, record))
+    }
+}
+
+/// What the value of a deadline says about its message.
+///
+/// ```text
+/// message id 16 bytes, sender's device u16, sender's length u8, sender, note
+/// ```
+#[derive(Clone, PartialEq, Eq)]
+pub struct DeadlineData {
+    /// The id that the sender has chosen.
+    pub message_id: [u8; MESSAGE_ID_BYTES],
+    /// The sending device.
+    pub from: DeviceId,
+    /// The sender's note.
+    pub note: Bytes,
+}
+
+redacted_debug!(DeadlineData { message_id, from } redacted { note });
+
+impl DeadlineData {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let DeviceId { user, device } = &self.from;
+        [&self.message_id[..], &device.to_le_bytes(), &[user.len() as u8], user, &self.note]
+            .concat()
+    }
+
+    /// Returns `None` if `data` is not that of a deadline.
+    #[must_use]
+    pub fn decode(data: &[u8]) -> Option<Self> {
+        let (message_id, rest) = data.split_first_chunk()?;
+        let (device, rest) = rest.split_first_chunk()?;
+        let (user_len, rest) = rest.split_first()?;
+        let (user, note) = rest.split_at_checked(usize::from(*user_len))?;
+        Some(Self {
+            message_id: *message_id,
+            from: DeviceId::new(Bytes::copy_from_slice(user), u16::from_le_bytes(*device)),
+            note: Bytes::copy_from_slice(note),
+        })
     }
 }

@@ -35,6 +35,7 @@ mod index;
 mod large_scopes;
 mod name_hashes;
 mod name_order;
+mod notice_index;
 mod notices;
 mod replies;
 mod snapshot;

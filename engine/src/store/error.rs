@@ -227,7 +227,8 @@ pub enum ValueError {
     UserSelected,
     /// The namespace has the deadlines of messages.
     #[error(
-        "the namespace is reserved for the deadlines of messages: use `Directory::take_expired`"
+        "the namespace is reserved for the deadlines of messages: its notices can only be taken and \
+         acknowledged, in Rust through `Directory`"
     )]
     ReservedNamespace,
     /// An argument is too small or too large.

@@ -18,10 +18,10 @@ use std::sync::atomic::Ordering;
 
 use super::{ValueState, table::ValueTable};
 use crate::{
-    command::{EnqueueWithDeadline, ValueOutcome},
+    command::{DeadlineData, EnqueueWithDeadline, ValueOutcome},
     format::FORMAT_DEADLINES,
     state::ApplyContext,
-    value::{DEADLINE_NAMESPACE, DeadlineData, NEVER, ValueChange, ValueKey, ValueRecord},
+    value::{DEADLINE_NAMESPACE, NEVER, ValueChange, ValueKey, ValueRecord},
 };
 
 /// A deadline that has room, and waits for its message to be stored.

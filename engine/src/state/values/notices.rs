@@ -3,86 +3,12 @@
 //! A notice is the expired record under a [reserved name](NoticeName), with a new expiry. So
 //! checkpoints, snapshots and the hash of the state have it, and no call for values reaches it.
 
-use std::collections::BTreeSet;
-
-use xxhash_rust::xxh3::xxh3_64;
-
-use super::{
-    ScanDirection,
-    cells::RecordId,
-    expiry_rules::{ExpiryRule, ExpiryRules},
-    table::ValueTable,
-};
+use super::{ScanDirection, expiry_rules::ExpiryRule, table::ValueTable};
 use crate::{
     command::{AckNotices, CommandStatus, SetExpiryRule},
     limits::EXPIRY_RULES_MAX,
-    value::{EpochGuard, NameRange, NoticeName, RecordBlock, ValueChange, ValueKey, ValueRecord},
+    value::{EpochGuard, NameRange, NoticeName, ValueChange, ValueKey, ValueRecord},
 };
-
-/// Finds notices by something else than their names. It is derived from the records.
-#[derive(Default)]
-pub(super) struct NoticeIndex {
-    /// The hash of the user, for each notice that has one.
-    by_user: BTreeSet<(u32, RecordId)>,
-    /// The version and the checksum, for each notice whose bytes are in a file.
-    by_body: BTreeSet<(u64, u32, RecordId)>,
-    /// The namespaces with hidden notices.
-    with_hidden: BTreeSet<Box<[u8]>>,
-}
-
-impl NoticeIndex {
-    pub(super) fn has_hidden(&self) -> bool {
-        !self.with_hidden.is_empty()
-    }
-
-    /// Notes that the cell of a notice changes from `old` to `new`.
-    #[inline(never)]
-    pub(super) fn note_change(
-        &mut self,
-        id: RecordId,
-        name: NoticeName<'_>,
-        old: Option<&RecordBlock>,
-        new: Option<&RecordBlock>,
-        rules: &ExpiryRules,
-    ) {
-        match (old, new) {
-            (None, Some(added)) => {
-                rules.count_added(name, measure_notice(added));
-                self.by_user.extend(build_user_entry(name, id));
-                self.by_body.extend(build_body_entry(added, id));
-            }
-            (Some(removed), None) => {
-                rules.count_removed(name, measure_notice(removed));
-                if let Some(entry) = build_user_entry(name, id) {
-                    self.by_user.remove(&entry);
-                }
-                if let Some(entry) = build_body_entry(removed, id) {
-                    self.by_body.remove(&entry);
-                }
-            }
-            // A notice is only replaced to give its bytes a new location.
-            (Some(_), Some(_)) | (None, None) => {}
-        }
-    }
-}
-
-/// A large value counts whole. Otherwise the notices of one namespace could fill the disk of all.
-fn measure_notice(block: &RecordBlock) -> u64 {
-    let size = block.size();
-    size.memory.max(size.stored)
-}
-
-fn build_user_entry(name: NoticeName<'_>, id: RecordId) -> Option<(u32, RecordId)> {
-    (!name.user.is_empty()).then(|| (hash_user(name.user), id))
-}
-
-fn build_body_entry(block: &RecordBlock, id: RecordId) -> Option<(u64, u32, RecordId)> {
-    Some((block.version(), block.location()?.crc, id))
-}
-
-fn hash_user(user: &[u8]) -> u32 {
-    xxh3_64(user) as u32
-}
 
 impl ValueTable {
     /// Keeps a value that was just removed, if its namespace has a rule and the value has expired.
@@ -197,9 +123,7 @@ impl ValueTable {
     /// It takes one step. The share of the memory that notices may take bounds their number.
     pub(crate) fn erase_user(&mut self, user: &[u8], now_ms: u64) {
         self.remove_each(&ValueKey::of_user(user), now_ms, Self::remove_without_notice);
-        let hash = hash_user(user);
-        let candidates = self.notices.by_user.range((hash, 0)..=(hash, RecordId::MAX));
-        for (_, id) in Vec::from_iter(candidates.copied()) {
+        for id in self.notices.list_for_user(user) {
             let guard = &EpochGuard::pin();
             let is_own = self.index.cells.load(id, guard).is_some_and(|block| {
                 NoticeName::parse(block.name()).is_some_and(|name| name.user == user)
@@ -213,9 +137,8 @@ impl ValueTable {
     /// The notice that a large value has become. The value may have got another expiry before.
     pub(super) fn find_notice_with_body(&self, value: &ValueRecord) -> Option<ValueRecord> {
         let guard = &EpochGuard::pin();
-        let same_body = build_body_entry(value, 0)?..=build_body_entry(value, RecordId::MAX)?;
-        let ids = self.notices.by_body.range(same_body).map(|(.., id)| *id);
-        let mut blocks = ids.filter_map(|id| self.index.cells.load(id, guard));
+        let ids = self.notices.list_for_body(value)?;
+        let mut blocks = ids.into_iter().filter_map(|id| self.index.cells.load(id, guard));
         let block = blocks.find(|block| block.location() == value.location())?;
         Some(ValueRecord::read(&block))
     }

@@ -12,7 +12,7 @@ use super::{
     holes::{Defragmentation, DefragmentationProgress, MemoryHoles},
     index::{FlushMarks, ValueIndex},
     large_scopes::LargeScopes,
-    notices::NoticeIndex,
+    notice_index::NoticeIndex,
     snapshot::{SnapshotProgress, compare_names},
     watchers::{AbsenceMarks, ValueWatchers},
 };

@@ -6,13 +6,13 @@ use bytes::Bytes;
 
 use super::{Directory, error::DirectoryError, types::to_system_time};
 use crate::{
-    command::DeviceId,
+    command::{DeadlineData, DeviceId},
     shard::TakeRequest,
     store::{
         ValueError,
         expiry_arguments::{TakeOptions, split_receipts},
     },
-    value::{DEADLINE_NAMESPACE, DeadlineData, ExpiryReceipt},
+    value::{DEADLINE_NAMESPACE, ExpiryReceipt},
 };
 
 /// A message that no device of its recipient has acknowledged within its

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use super::EmbeddedDirectory;
 use crate::{
     command::{
-        AccessPolicy, Command, CommandStatus, Enqueue, EnqueueFromUser, EnqueueWithDeadline,
-        MessageDeadline, Reply,
+        AccessPolicy, Command, CommandStatus, DeadlineData, Enqueue, EnqueueFromUser,
+        EnqueueWithDeadline, MessageDeadline, Reply,
     },
     shard::TakeRequest,
     store::{
@@ -18,7 +18,7 @@ use crate::{
         },
         refused_error,
     },
-    value::{DEADLINE_NAMESPACE, DeadlineData, ExpiredValue, ExpiryReceipt},
+    value::{DEADLINE_NAMESPACE, ExpiredValue, ExpiryReceipt},
 };
 
 pub(super) async fn commit_message(

@@ -15,6 +15,7 @@ const DIRECT_SPAWNS: &[(&str, usize)] = &[
     ("client/sdk/src/remote_directory/conversations.rs", 1),
     ("client/sdk/src/remote_directory/gateway.rs", 1),
     ("client/sdk/src/session_calls/pending_claim.rs", 1),
+    ("engine/src/store/embedded_expiries.rs", 1),
     ("raft/src/group/background.rs", 1),
     ("raft/src/openraft/log_store.rs", 1),
     ("raft/src/openraft/snapshot/streams.rs", 3),
