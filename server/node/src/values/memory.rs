@@ -1,15 +1,24 @@
 //! Gives each write the memory limit of its shard, and counts the refusals.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
+use switchboard_api::{file_storage::backup_note_key, v1::ValueRef};
 use switchboard_engine::internal::{
-    Command, META_GROUP, ShardRange, ValueKey, ValueOutcome, ValueReply,
+    Command, META_GROUP, ShardRange, ValueKey, ValueOperation, ValueOutcome, ValueReply, WriteValue,
 };
 use switchboard_raft::shard_of;
 
 use super::error::ValueResult;
 use crate::cluster::{memory_watch::MemoryWatch, replicas::Replicas};
+
+/// Without this note, gateways delete files that a backup refers to, and a full store needs its backup
+/// most. It is one empty value, so it may exceed every limit.
+fn is_backup_note(write: &WriteValue) -> bool {
+    static NOTE: LazyLock<ValueRef> = LazyLock::new(backup_note_key);
+    matches!(&write.operation, ValueOperation::Put(data) if data.is_empty())
+        && write.key.parts() == (&[][..], &NOTE.namespace[..], &NOTE.key[..])
+}
 
 /// The memory limits of values, as this node knows them.
 pub(super) struct ValueMemory {
@@ -77,7 +86,7 @@ impl ValueMemory {
                     let (_, namespace, _) = write.key.parts();
                     shard.is_marked_full(namespace)
                 });
-                write.memory_bytes_max = bytes_max;
+                write.memory_bytes_max = if is_backup_note(write) { u64::MAX } else { bytes_max };
                 write.counts_compactly = true;
             }
         }
