@@ -23,7 +23,7 @@
 //! | `group` | one replica: its members, checkpoints, and the requests of its peers |
 //! | `propose`, `entry_sink` | the queue of proposals, and the task that turns them and the steps into entries |
 //! | `admission` | which commands a disk that is almost full still takes |
-//! | `memory_limit` | how many values a node may hold |
+//! | `memory_limit`, `split_memory` | how much a node may hold, and what a split needs |
 //! | `overlap` | how a busy leader works while its entry is on its way |
 //! | `read` | barriers, and how stale a follower is |
 //! | `time` | clocks, and the log time that they give |
@@ -78,6 +78,7 @@ mod salvage;
 mod shard_of;
 #[cfg(feature = "simulation")]
 pub mod simulation;
+mod split_memory;
 mod tasks;
 mod time;
 
@@ -106,6 +107,7 @@ pub use restore::{
 pub use restore::{ClusterLayout, RestoredNode, check_empty, restore_cluster};
 pub use salvage::{SalvageError, SalvagedBackup, salvage};
 pub use shard_of::shard_of;
+pub use split_memory::{SplitMemory, SplitShortage};
 
 pub use crate::openraft::apply_notifier::AppliedEntry;
 pub use crate::openraft::catch_ups::{CatchUpPhase, CatchUpProgress};

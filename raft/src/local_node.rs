@@ -6,6 +6,7 @@
 //! | [`GroupTable`] | the running groups, and the lock that allows adding or removing one |
 //! | [`GroupOpener`] | what groups share with each other: clocks and snapshot files |
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
@@ -47,6 +48,8 @@ pub(crate) struct LocalNode {
     disk_history: Arc<DiskHistory>,
     /// From the [`ImportMark`]. The lock is held only to read or clear the id.
     import_id: Mutex<Option<u128>>,
+    /// The memory of the machine or container. 0 if it is unknown.
+    machine_bytes: AtomicU64,
 }
 
 impl LocalNode {
@@ -58,6 +61,7 @@ impl LocalNode {
     ) -> Self {
         Self {
             options,
+            machine_bytes: AtomicU64::new(0),
             log,
             disk_history: Arc::new(disk_history),
             import_id: Mutex::new(import_id),
@@ -92,6 +96,14 @@ impl LocalNode {
 
     pub(crate) fn options(&self) -> &NodeOptions {
         &self.options
+    }
+
+    pub(crate) fn machine_bytes(&self) -> u64 {
+        self.machine_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_machine_bytes(&self, bytes: u64) {
+        self.machine_bytes.store(bytes, Ordering::Relaxed);
     }
 
     pub(crate) fn log(&self) -> &Log {

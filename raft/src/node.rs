@@ -31,6 +31,7 @@ use crate::local_node::NodeOptions;
 use crate::openraft::snapshot::{PartialSnapshot, SnapshotProblem};
 use crate::openraft::transport::HandOverProgress;
 use crate::replicas::leadership;
+use crate::split_memory::SplitMemory;
 
 mod parts;
 
@@ -82,6 +83,20 @@ impl Node {
     #[must_use]
     pub fn log(&self) -> &Log {
         self.parts.local.log()
+    }
+
+    /// Tells the node the memory of its machine, which bounds the log's cache and the copies of a split.
+    #[doc(hidden)]
+    pub fn fit_to_machine(&self, machine_bytes: Option<u64>) {
+        self.log().fit_cache_to(machine_bytes);
+        self.parts.local.set_machine_bytes(machine_bytes.unwrap_or(0));
+    }
+
+    /// What a split of this node's replicas would need now.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn split_memory(&self) -> SplitMemory {
+        SplitMemory::measure(self.parts.local.machine_bytes(), &self.shard_table())
     }
 
     /// The meta group, which every node replicates.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use switchboard_engine::internal::ReplicaMove;
-use switchboard_raft::NodeId;
+use switchboard_raft::{NodeId, SplitMemory};
 
 use crate::{
     error::PlacementError,
@@ -84,8 +84,17 @@ fn check_each_move(
     Ok(())
 }
 
-/// Refuses a split if a node lacks the room for the copy of one of its shards.
-pub fn check_split(view: &PlacementView) -> Result<(), PlacementError> {
+/// Refuses a split of each shard into `factor` if a node lacks the memory or the disk space.
+pub fn check_split(view: &PlacementView, factor: u32) -> Result<(), PlacementError> {
+    for (&node, member) in &view.nodes {
+        let mut memory = SplitMemory::new(member.machine_bytes);
+        for shard in view.shards.values().filter(|shard| shard.replicas.contains(&node)) {
+            memory.add_replica(shard.size.memory, shard.undivided_bytes);
+        }
+        memory
+            .check(factor)
+            .map_err(|shortage| PlacementError::NoMemoryForSplit { node, shortage })?;
+    }
     let layout = ReplicaLayout::new(view);
     let shortage = view.shards.iter().find_map(|(shard, placed)| {
         placed.replicas.iter().find_map(|node| layout.find_split_shortage(*shard, *node))

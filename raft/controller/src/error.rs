@@ -1,6 +1,6 @@
 //! Why the placement does not change.
 
-use switchboard_raft::{MembershipError, NodeId};
+use switchboard_raft::{MembershipError, NodeId, SplitShortage};
 
 use crate::view::Shortage;
 
@@ -18,6 +18,8 @@ pub enum PlacementError {
     NoTarget,
     #[error("{0}. Enlarge that node or add another one, or use --force")]
     NoRoom(Shortage),
+    #[error("on node {node}, {shortage}")]
+    NoMemoryForSplit { node: NodeId, shortage: SplitShortage },
     #[error(
         "zone `{zone}` would have most replicas of shard {shard}, so its loss would stop that \
          shard. Make node {better} fit for a replica, or use --force"
@@ -56,7 +58,7 @@ impl PlacementError {
         match self {
             Self::NotYet(_) => "NOT_YET",
             Self::NoTarget => "NOWHERE_TO_GO",
-            Self::NoRoom(_) => "NO_ROOM",
+            Self::NoRoom(_) | Self::NoMemoryForSplit { .. } => "NO_ROOM",
             Self::ZoneMajority { .. } => "ZONE_MAJORITY",
             Self::NoMajority | Self::MajorityAtRisk { .. } => "NO_MAJORITY",
             Self::CannotLeave { cause, .. } => cause.reason(),

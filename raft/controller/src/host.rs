@@ -22,6 +22,8 @@ pub struct NodeReport {
     pub machine_bytes: u64,
     /// The size of each replica on the node, by shard.
     pub replicas: BTreeMap<u32, ResourceBytes>,
+    /// The memory of each replica that a split does not divide, by shard.
+    pub undivided_bytes: BTreeMap<u32, u64>,
 }
 
 /// Each call must end within seconds, also if a node never answers.

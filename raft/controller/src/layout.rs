@@ -378,13 +378,9 @@ impl<'a> ReplicaLayout<'a> {
         Resource::ALL.into_iter().filter_map(check).find(is_worse_than_now)
     }
 
-    /// What a node lacks for the copy that it makes of its own replica during a split. The copy does
-    /// not count as stored data, so it may use all memory of the machine.
+    /// The disk space that a node lacks for the copy that it makes of its own replica during a split.
     pub(crate) fn find_split_shortage(&self, shard: u32, node: NodeId) -> Option<Shortage> {
-        let size = self.size_on_arrival(shard);
-        let memory = self.view.nodes.get(&node)?.machine_bytes;
-        let limits = ResourceBytes { values: 0, memory, ..self.limits(node) };
-        Resource::ALL.into_iter().find_map(|it| self.check_room(shard, node, it, size, limits))
+        self.check_room(shard, node, Resource::Disk, self.size_on_arrival(shard), self.limits(node))
     }
 
     fn check_room(

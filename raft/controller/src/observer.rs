@@ -164,12 +164,14 @@ impl NodeObserver {
     fn describe_shard(&self, meta: &MetaState, shard: u32) -> Option<PlacementShard> {
         let replicas = meta.placement().replicas(shard).filter(|nodes| !nodes.is_empty())?;
         let reports = replicas.iter().filter_map(|node| self.nodes.get(node)?.report.as_ref());
+        let undivided = reports.clone().filter_map(|report| report.undivided_bytes.get(&shard));
         let sizes = reports.filter_map(|report| report.replicas.get(&shard));
         Some(PlacementShard {
             replicas: replicas.to_vec(),
             moving: meta.placement().move_of(shard).cloned(),
             is_pinned: meta.is_pinned(shard),
             size: sizes.fold(ResourceBytes::default(), |max, size| max.combine(*size, u64::max)),
+            undivided_bytes: undivided.copied().max().unwrap_or(0),
         })
     }
 }

@@ -94,6 +94,8 @@ pub(crate) struct PlacementShard {
     /// A split or a move between cells needs the replicas to stay where they are.
     pub(crate) is_pinned: bool,
     pub(crate) size: ResourceBytes,
+    /// The part of its memory that a split does not divide.
+    pub(crate) undivided_bytes: u64,
 }
 
 impl PlacementShard {

@@ -25,6 +25,7 @@ use crate::openraft::codec::encode_vote;
 use crate::openraft::config::ELECTION_TIMEOUT_MIN;
 use crate::openraft::snapshot::{SnapshotDir, SnapshotFile};
 use crate::openraft::types::RaftVote;
+use crate::split_memory::SplitShortage;
 use crate::tasks;
 use crate::time::clocks::ClusterClocks;
 
@@ -36,6 +37,8 @@ pub(super) enum ShardCopyError {
     Interrupted,
     #[error("the disk has no room for a copy of the shard: free space or enlarge the volume")]
     DiskFull,
+    #[error("{0}")]
+    MemoryFull(SplitShortage),
     #[error("the copy differs from its shard at entry {0}")]
     Differs(LogId),
     #[error(transparent)]

@@ -27,6 +27,7 @@ use crate::group::Group;
 use crate::limits::SNAPSHOT_BUFFER_BYTES;
 use crate::local_node::{GroupTable, LocalNode};
 use crate::openraft::transport::HandOverProgress;
+use crate::split_memory::SplitMemory;
 use crate::{planted_bugs, tasks};
 
 /// How often a verified copy follows its shard's log before it is reported as ready.
@@ -136,6 +137,8 @@ impl ShardCopier {
     ) -> Result<Option<Arc<Shard>>, ShardCopyError> {
         let source = predecessor.shard();
         let hand_over = predecessor.shard().hand_over();
+        let memory = SplitMemory::measure(self.local.machine_bytes(), &self.groups.by_shard());
+        memory.check_copy(source.memory()).map_err(ShardCopyError::MemoryFull)?;
         self.installer.check_room(source.snapshot_bytes() + source.live_bytes())?;
         let snapshots = self.installer.snapshots();
         let file = if tasks::has_threads() {

@@ -123,10 +123,22 @@ fn a_full_node_can_be_replaced_by_an_equal_one_but_not_split() {
         node.limits = limits;
         node.machine_bytes = 150;
     }
-    assert!(check_split(&view).is_ok());
+    assert!(check_split(&view, 2).is_ok());
     view.shard(0).size = ResourceBytes { values: 100, memory: 100, disk: 100 };
     assert_eq!(drain(&view, 1), Ok(vec![moved(0, 1, 4)]));
-    assert_eq!(check_split(&view).unwrap_err().reason(), "NO_ROOM");
+    assert_eq!(check_split(&view, 2).unwrap_err().reason(), "NO_ROOM");
+}
+
+#[test]
+fn a_split_is_refused_if_its_new_shards_would_fill_one_node_with_message_ids() {
+    let mut view = cluster(&[""; 3], 1, &[1, 2, 3]);
+    view.node(2).machine_bytes = 256 * MIB;
+    view.shard(0).size.memory = 32 * MIB;
+    view.shard(0).undivided_bytes = 12 * MIB;
+    assert!(check_split(&view, 4).is_ok());
+    let error = check_split(&view, 16).unwrap_err();
+    assert_eq!(error.reason(), "NO_ROOM");
+    assert!(error.to_string().starts_with("on node 2, the split needs 232 MiB"), "{error}");
 }
 
 #[test]
@@ -134,9 +146,9 @@ fn a_split_needs_disk_space_for_the_copy_and_for_its_snapshot() {
     let mut view = cluster(&[""; 3], 1, &[1, 2, 3]);
     view.shard(0).size.disk = 100;
     view.node(1).limits.disk = 250;
-    assert_eq!(check_split(&view).unwrap_err().reason(), "NO_ROOM");
+    assert_eq!(check_split(&view, 2).unwrap_err().reason(), "NO_ROOM");
     view.node(1).limits.disk = 350;
-    assert!(check_split(&view).is_ok());
+    assert!(check_split(&view, 2).is_ok());
 }
 
 #[test]

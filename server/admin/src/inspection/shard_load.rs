@@ -39,7 +39,7 @@ pub(crate) async fn watch_shard_load(
     }
 }
 
-/// The number of shards to split into. `None` if a split would not help, or is running.
+/// The number of shards to split into. `None` if a split would not help, has no room, or is running.
 fn advise_shard_count(
     replicas: &Replicas,
     busy_shares: &[f64],
@@ -51,7 +51,9 @@ fn advise_shard_count(
     let nodes = replicas.raft().known_nodes().len();
     let shards = replicas.shard_count()?;
     let would_help = would_split_help(busy_shares, led, replicas.own_shards().len(), nodes);
-    if would_help && replicas.active_split().is_none() { Some(2 * shards) } else { None }
+    let is_possible =
+        replicas.active_split().is_none() && replicas.raft().split_memory().check(2).is_ok();
+    (would_help && is_possible).then_some(2 * shards)
 }
 
 /// Whether one key, hash tag or user has half of the requests of `shard`, or of the whole cluster.

@@ -17,7 +17,7 @@ use switchboard_engine::{
 use switchboard_node::{
     ClusterHistory, EventKind, Forwarder, Leaders, PeerNodes, Replicas, StoreNode,
 };
-use switchboard_raft::NodeId;
+use switchboard_raft::{NodeId, SplitMemory};
 use tonic::Status;
 
 use crate::{
@@ -25,7 +25,7 @@ use crate::{
     errors,
     inspection::status::NodeStatuses,
     view::{
-        memory::{read_memory_limit, read_size},
+        memory::{read_memory, read_memory_limit, read_size},
         summary::find_sickness,
     },
 };
@@ -113,12 +113,15 @@ fn node_report(status: &v1::StatusResponse) -> NodeReport {
     }
     limits.disk = usable_bytes.map_or(0, |usable| usable.saturating_add(data_bytes));
     let replicas = status.shards.iter().map(|replica| (replica.shard, read_size(replica)));
+    let count_undivided = |replica| SplitMemory::count_undivided(read_memory(replica));
+    let undivided = status.shards.iter().map(|replica| (replica.shard, count_undivided(replica)));
     NodeReport {
         fault,
         limits,
         memory_limit,
         machine_bytes: status.memory_total_bytes,
         replicas: replicas.collect(),
+        undivided_bytes: undivided.collect(),
     }
 }
 

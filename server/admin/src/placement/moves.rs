@@ -228,6 +228,9 @@ impl Placement {
                 format_bytes(bytes)
             ),
         };
+        if let Err(error) = checks::check_split(&self.controller.observe().await, split.factor) {
+            return format!("a split into {to} shards would help, but has no room: {error}");
+        }
         let advice = format!("{advice}. Shards cannot be merged afterwards");
         match self.explain_split_loss().await {
             Some(loss) => format!("{advice}. {loss}"),

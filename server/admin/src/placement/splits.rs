@@ -46,9 +46,13 @@ impl Placement {
         if self.replicas.active_split().is_none() {
             self.replicas.check_no_hand_over()?;
         }
-        if to > shards && self.replicas.active_split().is_none() && !request.force {
+        let active = self.replicas.active_split();
+        if to > active.map_or(shards, |split| split.to) && !request.force {
+            // A running split may still have to divide some shards of the last doubling.
+            let whole_shards = if active.is_some() { shards / 2 } else { shards };
             let view = self.controller.observe().await;
-            checks::check_split(&view).map_err(errors::from_placement_error)?;
+            checks::check_split(&view, to / whole_shards.max(1))
+                .map_err(errors::from_placement_error)?;
         }
         if request.dry_run {
             return Ok(());

@@ -16,7 +16,7 @@ pub(crate) fn read_size(replica: &v1::ShardStatus) -> ResourceBytes {
     }
 }
 
-pub(super) fn read_memory(replica: &v1::ShardStatus) -> StateMemory {
+pub(crate) fn read_memory(replica: &v1::ShardStatus) -> StateMemory {
     let v1::MemoryByKind { messages, users, keys, lists, message_ids, marks } =
         replica.memory_by_kind.unwrap_or_default();
     let values = replica.value_memory_bytes;

@@ -18,7 +18,7 @@ use switchboard_engine::{
         Command, MachineMemory, MemorySample, Shard, StateMemory, limits::MEMORY_STATE_MIN_DIVISOR,
     },
 };
-use switchboard_raft::Group;
+use switchboard_raft::{Group, SplitMemory};
 use switchboard_service::budget::ClientBudget;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -50,10 +50,11 @@ const VALUE_REFUSAL_TIME: Duration = Duration::from_secs(60);
 const FULL_SHARD_TICK_MS: u64 = 1_000;
 
 /// Whether a split fits, but soon will not. It copies a shard of `shard_bytes`.
-fn is_last_chance_to_split(own: MemorySample, shard_bytes: u64) -> bool {
-    shard_bytes >= own.resident_bytes / MEMORY_STATE_MIN_DIVISOR
-        && own.exceeds(shard_bytes, limits::SPLIT_MEMORY_ALARM_PERCENT)
-        && !own.exceeds(shard_bytes, limits::MEMORY_FULL_PERCENT)
+fn is_last_chance_to_split(own: MemorySample, shard_bytes: u64, split: SplitMemory) -> bool {
+    let is_tight = split.check_within(2, limits::SPLIT_MEMORY_ALARM_PERCENT).is_err()
+        || own.exceeds(shard_bytes, limits::SPLIT_MEMORY_ALARM_PERCENT);
+    let fits = split.check(2).is_ok() && !own.exceeds(shard_bytes, limits::MEMORY_FULL_PERCENT);
+    shard_bytes >= own.resident_bytes / MEMORY_STATE_MIN_DIVISOR && is_tight && fits
 }
 
 /// A value can be refused while some room is left, which is too small for it.
@@ -242,7 +243,7 @@ impl MemoryWatch {
 
     fn explain_last_split(&self) -> Option<String> {
         let OwnMemory { sample: own, largest_shard_bytes, .. } = *self.own.lock();
-        if !is_last_chance_to_split(own, largest_shard_bytes)
+        if !is_last_chance_to_split(own, largest_shard_bytes, self.replicas.raft().split_memory())
             || self.replicas.active_split().is_some()
         {
             return None;
@@ -293,7 +294,7 @@ impl MemoryWatch {
             Vec::from_iter(self.replicas.shard_replicas().iter().map(|it| it.shard().memory()));
         let stored: StateMemory = replicas.iter().copied().sum();
         let sample = self.machine.sample(stored.total(), stored.values);
-        self.replicas.raft().log().fit_cache_to(sample.machine_bytes);
+        self.replicas.raft().fit_to_machine(sample.machine_bytes);
         let mut own = self.own.lock();
         let is_exhausted = own.add_sample(sample, Instant::now());
         own.lows.add_sample(stored, Instant::now());
@@ -425,11 +426,15 @@ mod tests {
             let mut own = MemorySample::default();
             own.machine_bytes = Some(1_000 * MIB);
             own.resident_bytes = resident_mib * MIB;
-            is_last_chance_to_split(own, shard_mib * MIB)
+            let mut split = SplitMemory::new(1_000 * MIB);
+            split.add_replica(shard_mib * MIB, 0);
+            is_last_chance_to_split(own, shard_mib * MIB, split)
         };
         assert!(!is_last_chance(350, 300));
         assert!(is_last_chance(400, 350));
         assert!(!is_last_chance(500, 450));
         assert!(!is_last_chance(800, 1));
+        assert!(is_last_chance(330, 320), "the reserve of the process counts");
+        assert!(!is_last_chance(420, 400), "this split would be refused");
     }
 }

@@ -2,7 +2,10 @@
 
 use std::{fs, path::Path};
 
+use switchboard_api::file_storage::backup_note_key;
 use switchboard_api::v1::{self, BeginSplitRequest, split_service_client::SplitServiceClient};
+use switchboard_engine::Expiry;
+use switchboard_engine::internal::{Command, ValueKey, ValueOperation, WriteValue};
 use switchboard_harness::RespClient;
 use switchboard_store::{Environment, StoreConfig};
 use tempfile::TempDir;
@@ -106,6 +109,51 @@ async fn a_small_container_refuses_writes_and_a_smaller_one_still_opens_the_data
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_full_store_takes_the_note_of_a_backup_and_no_other_value() {
+    let dir = tempfile::tempdir().unwrap();
+    let container = Container::with_mib(10);
+    let store = container.start(one_shard(dir.path())).await;
+    assert_eq!(fill(&mut RespClient::connect(&store).await, 700).await, 700);
+    container.resize(5);
+    wait_for_limit(&store, |bytes| bytes < 700 * VALUE_BYTES as u64).await;
+
+    let note = backup_note_key();
+    let is_stored = async |key: &[u8], data: &'static str| {
+        let key = ValueKey::new(&[], &note.namespace, key).unwrap();
+        let write = WriteValue::new(key, ValueOperation::Put(data.into()), Expiry::Never);
+        store.server.node().values.commit(Command::WriteValue(write)).await.is_ok()
+    };
+    assert!(!is_stored(b"other", "").await);
+    assert!(!is_stored(&note.key, "data").await);
+    assert!(is_stored(&note.key, "").await);
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_split_without_memory_is_refused_and_if_forced_waits_for_memory() {
+    let dir = tempfile::tempdir().unwrap();
+    let container = Container::with_mib(10);
+    let store = container.start(one_shard(dir.path())).await;
+    assert_eq!(fill(&mut RespClient::connect(&store).await, 900).await, 900);
+
+    let mut splits = SplitServiceClient::new(store.channel.clone());
+    let request = BeginSplitRequest { to: 2, dry_run: true, ..Default::default() };
+    wait_until("a refusal", async || {
+        splits.begin(request).await.is_err_and(|it| it.message().contains("more memory"))
+    })
+    .await;
+
+    let forced = BeginSplitRequest { to: 2, force: true, ..Default::default() };
+    retry_unavailable(async || splits.begin(forced).await).await;
+    wait_until("a stalled copy", async || {
+        let progress = store.server.admin().placement.split_progress().await;
+        progress.failures.iter().any(|failure| failure.contains("more memory"))
+    })
+    .await;
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_cache_of_the_log_does_not_fill_a_small_container() {
     let dir = tempfile::tempdir().unwrap();
     let container = Container::with_mib(8);
@@ -124,7 +172,7 @@ async fn resident_memory_warns_while_a_split_fits_and_then_stops_values_from_gro
     config.limits.value_memory_bytes_max = 1 << 30;
     let store = container.start(config).await;
     let mut client = RespClient::connect(&store).await;
-    assert_eq!(fill(&mut client, 700).await, 700);
+    assert_eq!(fill(&mut client, 500).await, 500);
     assert_eq!(store.server.admin().statuses.alarms(), []);
 
     container.set_resident_kib(6_000);
