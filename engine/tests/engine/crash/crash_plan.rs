@@ -54,11 +54,18 @@ struct CrashPointSetup {
     /// it crashes there.
     passes_max: u64,
     crash_kind: CrashKind,
+    /// How often a run tries to crash at the point.
+    hits: u64,
 }
 
 impl CrashPointSetup {
-    const NONE: Self =
-        Self { new_disk: false, crash_before_at: &[], passes_max: 1, crash_kind: CrashKind::Kill };
+    const NONE: Self = Self {
+        new_disk: false,
+        crash_before_at: &[],
+        passes_max: 1,
+        crash_kind: CrashKind::Kill,
+        hits: 1,
+    };
     const NEW_DISK: Self = Self { new_disk: true, ..Self::NONE };
 }
 
@@ -106,10 +113,14 @@ fn setup_for(point: CrashPoint) -> Option<CrashPointSetup> {
         (Work, "new segment", "remove") => {
             CrashPointSetup { passes_max: 12, ..after_crash_at(NEW_SEGMENT) }
         }
-        (Open, "older checkpoint", _) => after_crash_at(&[
-            (Work, "checkpoint", "rename"),
-            (Work, "checkpoint", "sync directory"),
-        ]),
+        // Only few power cuts undo the rename of the newer checkpoint, and keep this removal.
+        (Open, "older checkpoint", _) => CrashPointSetup {
+            hits: CRASHES_MAX,
+            ..after_crash_at(&[
+                (Work, "checkpoint", "rename"),
+                (Work, "checkpoint", "sync directory"),
+            ])
+        },
         (Work, "checkpoint", "remove") => after_crash_at(NEW_CHECKPOINT),
         // Opening takes the checkpoint that the process before it has not finished.
         (Open, "checkpoint" | "frame with a checkpoint mark" | "frame with a purge", _) => {
@@ -155,7 +166,7 @@ pub(crate) struct CrashPlan<'a> {
     points: &'a [CrashPoint],
     target: Option<CrashPoint>,
     crash_count: u64,
-    has_hit_target: bool,
+    target_hits: u64,
     /// Whether the last crash has left the files that are needed to reach the target.
     is_set_up: bool,
 }
@@ -163,7 +174,7 @@ pub(crate) struct CrashPlan<'a> {
 impl<'a> CrashPlan<'a> {
     pub(crate) fn new(seed: u64, points: &'a [CrashPoint]) -> Self {
         let target = choose_target(seed, points);
-        Self { points, target, crash_count: 0, has_hit_target: false, is_set_up: false }
+        Self { points, target, crash_count: 0, target_hits: 0, is_set_up: false }
     }
 
     pub(crate) fn crash_count(&self) -> u64 {
@@ -176,7 +187,8 @@ impl<'a> CrashPlan<'a> {
             return Some(self.plan_random_process(random));
         }
         let target = self.target?;
-        if self.has_hit_target || self.crash_count >= CRASHES_MAX {
+        let wanted_hits = setup_for(target).map_or(1, |setup| setup.hits);
+        if self.target_hits >= wanted_hits || self.crash_count >= CRASHES_MAX {
             return None;
         }
         Some(self.plan_process_to_target(target, random))
@@ -235,7 +247,7 @@ impl<'a> CrashPlan<'a> {
         random: &mut Random,
     ) -> CrashKind {
         self.crash_count += 1;
-        self.has_hit_target |= crashed_at.is_some() && crashed_at == self.target;
+        self.target_hits += u64::from(crashed_at.is_some() && crashed_at == self.target);
         let setup = self.target.and_then(setup_for);
         let completed =
             setup.filter(|setup| crashed_at.is_some_and(|at| setup.crash_before_at.contains(&at)));

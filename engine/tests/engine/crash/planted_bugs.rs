@@ -70,7 +70,7 @@ fn a_frame_with_a_wrong_chain_is_found() {
 
 #[test]
 fn a_segment_that_is_written_while_a_reader_holds_it_is_found() {
-    assert_bug_found(planted::HELD_SEGMENT_REUSED, Node(14));
+    assert_bug_found(planted::HELD_SEGMENT_REUSED, Node(4));
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn a_vote_that_only_an_old_segment_has_is_found() {
 
 #[test]
 fn a_last_frame_that_is_not_made_durable_is_found() {
-    assert_bug_found(planted::LAST_FRAME_NOT_SECURED, Node(15));
+    assert_bug_found(planted::LAST_FRAME_NOT_SECURED, Node(9));
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn a_checkpoint_before_its_body_files_are_synced_is_found() {
 
 #[test]
 fn a_checkpoint_before_its_id_files_are_synced_is_found() {
-    assert_bug_found(planted::ID_FILES_NOT_SYNCED, Store(0));
+    assert_bug_found(planted::ID_FILES_NOT_SYNCED, Store(1));
 }
 
 #[test]
@@ -105,5 +105,5 @@ fn a_log_that_is_purged_before_the_checkpoint_is_durable_is_found() {
 
 #[test]
 fn files_that_are_removed_before_the_newer_checkpoint_is_durable_are_found() {
-    assert_bug_found(planted::EARLY_REMOVAL, Node(140));
+    assert_bug_found(planted::EARLY_REMOVAL, Node(34));
 }
