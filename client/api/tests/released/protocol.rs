@@ -96,7 +96,7 @@ fn the_protocol_has_all_released_items() {
 
 /// The last words in the names of 64-bit fields whose values stay below 2^53: times, sizes, counts,
 /// log indexes, and ids that a client or an operator chooses.
-const SMALL_VALUE_SUFFIXES: [&str; 22] = [
+const SMALL_VALUE_SUFFIXES: [&str; 23] = [
     "ms",
     "us",
     "requests",
@@ -109,6 +109,7 @@ const SMALL_VALUE_SUFFIXES: [&str; 22] = [
     "sessions",
     "users",
     "values",
+    "notices",
     "segments",
     "index",
     "term",
