@@ -10,6 +10,10 @@ use switchboard_engine::internal::{
 
 use crate::group::Group;
 
+/// While a copy is loaded, it takes this fraction more than its source. A node with 906 MiB of
+/// messages took 2,034 MiB during a split.
+const COPY_OVERHEAD_DIVISOR: u64 = 8;
+
 /// The replicas of one node, as a split sees them.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default)]
@@ -93,8 +97,9 @@ impl SplitMemory {
     ) -> Result<(), SplitShortage> {
         let Some(usable_bytes) = self.usable_bytes else { return Ok(()) };
         let limit_bytes = usable_bytes / 100 * percent;
+        let copy_bytes = divided_bytes.saturating_add(divided_bytes / COPY_OVERHEAD_DIVISOR);
         let needed_bytes =
-            self.stored_bytes.saturating_add(divided_bytes).saturating_add(undivided_bytes);
+            self.stored_bytes.saturating_add(copy_bytes).saturating_add(undivided_bytes);
         if needed_bytes > limit_bytes {
             return Err(SplitShortage { needed_bytes, limit_bytes, undivided_bytes });
         }
@@ -139,7 +144,7 @@ mod tests {
         assert_eq!(small_node(0, 0).check(1_024), Ok(()));
         assert_eq!(small_node(43, 0).check(16), Ok(()));
         let text = small_node(84, 0).check(2).unwrap_err().to_string();
-        assert!(text.contains("needs 168 MiB") && text.contains("has 115 MiB"), "{text}");
+        assert!(text.contains("needs 179 MiB") && text.contains("has 115 MiB"), "{text}");
         assert!(!text.contains("smaller steps"), "{text}");
     }
 
@@ -147,14 +152,14 @@ mod tests {
     fn each_new_shard_counts_with_all_message_ids_and_marks() {
         assert_eq!(small_node(32, 12).check(4), Ok(()));
         let text = small_node(32, 12).check(16).unwrap_err().to_string();
-        assert!(text.contains("needs 232 MiB") && text.contains("smaller steps"), "{text}");
+        assert!(text.contains("needs 235 MiB") && text.contains("smaller steps"), "{text}");
     }
 
     #[test]
     fn a_copy_may_use_the_room_that_the_request_has_left_but_not_the_reserve() {
         let source = |mib| StateMemory { users: mib * MIB, ..StateMemory::default() };
-        assert!(small_node(60, 0).check(2).is_err());
-        assert_eq!(small_node(60, 0).check_copy(source(60)), Ok(()));
+        assert!(small_node(58, 0).check(2).is_err());
+        assert_eq!(small_node(58, 0).check_copy(source(58)), Ok(()));
         assert!(small_node(65, 0).check_copy(source(65)).is_err());
         assert_eq!(SplitMemory::new(0).check_copy(source(65)), Ok(()));
     }

@@ -138,7 +138,7 @@ fn a_split_is_refused_if_its_new_shards_would_fill_one_node_with_message_ids() {
     assert!(check_split(&view, 4).is_ok());
     let error = check_split(&view, 16).unwrap_err();
     assert_eq!(error.reason(), "NO_ROOM");
-    assert!(error.to_string().starts_with("on node 2, the split needs 232 MiB"), "{error}");
+    assert!(error.to_string().starts_with("on node 2, the split needs 235 MiB"), "{error}");
 }
 
 #[test]

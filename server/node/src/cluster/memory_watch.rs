@@ -430,7 +430,7 @@ mod tests {
             split.add_replica(shard_mib * MIB, 0);
             is_last_chance_to_split(own, shard_mib * MIB, split)
         };
-        assert!(!is_last_chance(350, 300));
+        assert!(!is_last_chance(350, 280));
         assert!(is_last_chance(400, 350));
         assert!(!is_last_chance(500, 450));
         assert!(!is_last_chance(800, 1));
