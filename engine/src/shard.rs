@@ -128,6 +128,8 @@ pub struct Shard {
     checkpoint_lock: Mutex<()>,
     /// The snapshots of the running exports. No other lock is taken under this one.
     exports: Mutex<Vec<Weak<StateSnapshot>>>,
+    /// What a checkpoint may keep of changed users. See [`Self::bound_copies`].
+    copied_bytes_max: AtomicU64,
     /// If true, checkpoints and imports are refused.
     is_being_removed: AtomicBool,
     /// True after a panic during a change. The state may then have a part of an entry.
@@ -441,6 +443,7 @@ impl Shard {
             apply_lock: Mutex::new(None),
             checkpoint_lock: Mutex::new(()),
             exports: Mutex::default(),
+            copied_bytes_max: AtomicU64::new(u64::MAX),
             imports: 0.into(),
             notice_leases: NoticeLeases::default(),
             full_namespaces: Mutex::default(),

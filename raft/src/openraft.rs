@@ -25,6 +25,7 @@ use crate::entry_sink::CutOffSignal;
 pub(crate) mod append_coalescing;
 pub(crate) mod apply_notifier;
 pub(crate) mod catch_ups;
+mod checkpoint_wait;
 pub(crate) mod codec;
 pub(crate) mod config;
 pub(crate) mod convert;

@@ -10,8 +10,9 @@ use crate::limits::{
     MEMORY_RESERVE_BYTES, MEMORY_STATE_MIN_DIVISOR, URGENT_HOLES_DIVISOR,
 };
 
-/// In a process that is almost full, all exports may keep copies in this part of the memory.
-const EXPORT_COPIES_DIVISOR: u64 = 32;
+/// A checkpoint may keep copies of users in this part of the memory. In a process that is almost full,
+/// the copies of all exports have the same bound.
+const COPIES_DIVISOR: u64 = 32;
 
 /// The memory of this process at one moment. Nodes and embedded stores draw the same conclusions.
 #[derive(Clone, Copy, Debug, Default)]
@@ -50,10 +51,9 @@ impl MemorySample {
         Some(room_bytes.max(total / MEMORY_STATE_MIN_DIVISOR))
     }
 
-    /// What all exports may keep of the data that has changed since they began. `None` means any amount.
+    /// What snapshots may keep of the data that has changed since they began. `None` means any amount.
     pub(crate) fn room_for_copies(self) -> Option<u64> {
-        let total = self.machine_bytes?;
-        self.is_almost_full().then_some(total / EXPORT_COPIES_DIVISOR)
+        Some(self.machine_bytes? / COPIES_DIVISOR)
     }
 
     /// True if the state must not grow, whatever its limit is.

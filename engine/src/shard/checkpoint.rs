@@ -57,6 +57,13 @@ impl Shard {
         self.take_checkpoint(self.find_body_files_to_rewrite(&sizes), &sizes)
     }
 
+    /// True while a checkpoint keeps too many copies of changed users or values. Further entries should
+    /// then wait. The checkpoint frees the copies without their help.
+    #[must_use]
+    pub fn is_checkpoint_outrun(&self) -> bool {
+        StateSnapshot::is_any_outrun(&self.state.load())
+    }
+
     /// Does not wait for an import that has emptied the shard. That import may itself wait for disk
     /// space, which only the caller's work on other shards can free.
     pub(super) fn lock_checkpoints_unless_empty(&self) -> Option<MutexGuard<'_, ()>> {
@@ -84,6 +91,7 @@ impl Shard {
             self.check_not_being_removed()?;
             (StateSnapshot::new(&self.state()), self.live_bytes())
         };
+        snapshot.slow_writers_beyond(self.copied_bytes_max.load(Ordering::Relaxed));
         let at = snapshot.header.applied.ok_or(CheckpointError::Empty)?;
         if planted::EARLY_PURGE.is_planted() {
             self.purge_log_if_configured(at)?;

@@ -19,7 +19,7 @@
 use std::{
     collections::BTreeMap,
     io::{self, Write},
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::Ordering},
 };
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -89,15 +89,16 @@ impl Shard {
 
     /// An export goes at the pace of its reader, and keeps a copy of all that changes meanwhile. If the
     /// `memory` has no room for the copies of all `shards`, this frees the largest and lets their exports
-    /// fail.
-    pub fn abandon_outgrown_exports<'a>(
-        shards: impl IntoIterator<Item = &'a Self>,
-        memory: MemorySample,
-    ) {
+    /// fail. A checkpoint must not fail, so later ones get the bound at which they
+    /// [count as outrun](Self::is_checkpoint_outrun).
+    pub fn bound_copies<'a>(shards: impl IntoIterator<Item = &'a Self>, memory: MemorySample) {
         let Some(bytes_max) = memory.room_for_copies() else { return };
         let mut exports = Vec::new();
         for shard in shards {
-            exports.extend(shard.exports.lock().iter().filter_map(Weak::upgrade));
+            shard.copied_bytes_max.store(bytes_max, Ordering::Relaxed);
+            if memory.is_almost_full() {
+                exports.extend(shard.exports.lock().iter().filter_map(Weak::upgrade));
+            }
         }
         exports.sort_by_cached_key(|export| export.copied_bytes());
         let mut kept_bytes = 0;

@@ -21,7 +21,7 @@ use crate::{
     },
     log::Position,
     os::release_freed_memory,
-    state::{DefragmentationProgress, ScanDirection, ValuePage, ValueSnapshot, ValueSubscription},
+    state::{DefragmentationProgress, ScanDirection, ValuePage, ValueSubscription},
     value::{
         DEADLINE_NAMESPACE, FileLocation, NameRange, NamespaceStats, Value, ValueChange, ValueInfo,
         ValueKey, ValueRecord, ValueStats,
@@ -249,11 +249,6 @@ impl Shard {
         }
         let table = state.values.table.lock();
         table.has_hidden_records() || table.has_more_expired(EXPIRED_VALUES_PER_ENTRY, now_ms)
-    }
-
-    /// True while values are replaced faster than a checkpoint writes them.
-    pub(crate) fn is_checkpoint_outrun(&self) -> bool {
-        ValueSnapshot::is_any_outrun(&self.state.load().values)
     }
 
     /// Calls `on_change` for each change under `prefix`. It runs inside `apply`, so it must neither

@@ -38,7 +38,7 @@ use super::{
     },
     meta::encode_meta,
 };
-use crate::budget::pause_if_due;
+use crate::budget::{hurry_job, pause_if_due};
 use crate::limits::USER_BUCKETS;
 
 /// The state of a group as of one entry. Each bucket can be visited once.
@@ -82,11 +82,27 @@ impl StateSnapshot {
         }
     }
 
+    /// While the copies of users exceed `bytes_max`, the reader hurries and writers should wait. Only
+    /// for a reader that goes on at the pace of the store's own disk.
+    pub(crate) fn slow_writers_beyond(&self, bytes_max: u64) {
+        self.copies.slow_writers_beyond(bytes_max);
+    }
+
+    /// True if writers should wait for a snapshot of `state`. Takes no lock if there is none.
+    pub(crate) fn is_any_outrun(state: &ReplicatedState) -> bool {
+        let snapshots = state.users.snapshots();
+        snapshots.count() > 0
+            && (snapshots.is_any_outrun() || ValueSnapshot::is_any_outrun(&state.values))
+    }
+
     /// Calls `visit` with every user of a bucket, in no defined order. A second visit of the same
     /// bucket finds no user.
     ///
     /// The bucket is locked during most of these calls, so `visit` should be short.
     pub(crate) fn visit(&self, bucket: usize, mut visit: impl FnMut(&[u8], &UserRecord<'_>)) {
+        if self.copies.is_outrun() {
+            hurry_job();
+        }
         pause_if_due();
         let mut copies = None;
         self.state.users.read_bucket(bucket, |users| {

@@ -115,8 +115,8 @@ impl StoreCheckpointer {
         self.update_reserve();
     }
 
-    /// Pauses a writer that outruns a checkpoint, because the checkpoint keeps each replaced value in
-    /// memory until it has written it.
+    /// Pauses a writer that outruns a checkpoint, because the checkpoint keeps each changed user and
+    /// value in memory until it has written it.
     #[expect(clippy::disallowed_methods, reason = "the pause is the purpose")]
     pub(super) fn pause_if_outrun(&self) {
         for _ in 0..WRITER_PAUSES_MAX {

@@ -177,6 +177,7 @@ impl Committer {
     }
 
     fn commit_call(&self, call: QueuedCall) -> CallResult {
+        self.checkpointer.pause_if_outrun();
         // Without a sync to share, a wait for the lock costs less than two switches of threads.
         let locked = if self.mode == CommitMode::Synced {
             self.commit_lock.try_lock()
@@ -201,7 +202,6 @@ impl Committer {
             Err(command) => command,
         };
         self.check_room_for_touch(&command)?;
-        self.checkpointer.pause_if_outrun();
         let needs_space = command.stores_data();
         if needs_space || self.mode == CommitMode::Mapped {
             // A mapped store checks for all writes, because the check also starts due checkpoints.

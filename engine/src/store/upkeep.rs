@@ -81,7 +81,7 @@ impl StoreUpkeep {
     }
 
     fn check_surroundings(&self) {
-        Shard::abandon_outgrown_exports([&*self.shard], self.sample_memory());
+        Shard::bound_copies([&*self.shard], self.sample_memory());
         self.file_watch.run_round();
     }
 

@@ -23,7 +23,7 @@ mod released;
 mod resident_memory;
 mod restores;
 mod revocations;
-mod slow_callers;
+pub(crate) mod slow_callers;
 mod small_disk;
 mod snapshots;
 mod updates;

@@ -39,6 +39,9 @@ pub(crate) const QUORUM_LOSS_PAUSE: Duration = Duration::from_millis(800);
 pub(crate) const VOTE_PAUSE_AFTER_RESTART: Duration = ELECTION_TIMEOUT_MAX;
 /// How long a snapshot may make no progress. Its installation shows none, and may take minutes.
 pub(crate) const INSTALL_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
+/// How many commits may wait to be applied. Beyond that, openraft answers no heartbeat and no vote. So
+/// this covers a whole [wait for a checkpoint](super::checkpoint_wait), at 25,000 commits a second.
+const QUEUED_COMMITS_MAX: u64 = 128 * 1024;
 /// How long a leader waits before it retries an unreachable follower. The pause doubles with each
 /// failure, up to a second. The syntax is that of openraft's `Config::backoff`.
 ///
@@ -119,6 +122,7 @@ pub(crate) fn raft_config(
         // are in the log. openraft only counts entries, and an entry may hold one command or
         // 65,535.
         max_in_snapshot_log_to_keep: u64::MAX,
+        state_machine_channel_size: Some(QUEUED_COMMITS_MAX),
         install_snapshot_timeout: to_millis(INSTALL_SNAPSHOT_TIMEOUT),
         ..Config::default()
     };

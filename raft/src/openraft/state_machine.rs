@@ -29,6 +29,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::apply_notifier::ApplyNotifier;
 use super::catch_ups::CatchUps;
+use super::checkpoint_wait::CheckpointWait;
 use super::convert::{decode_stored_membership, payload_to_engine, to_engine, to_raft};
 use super::snapshot::{RaftSnapshot, SnapshotData, SnapshotDir, SnapshotRoom};
 use super::types::{RaftLogId, Replies, SnapshotMeta, StoredMembership, TypeConfig};
@@ -55,6 +56,7 @@ pub(crate) struct StateMachine {
     overlap: Arc<Overlap>,
     snapshots: SnapshotDir,
     in_use: TaskTrackerToken,
+    checkpoint_wait: CheckpointWait,
     /// Set once openraft has started. From then on, it asks for a snapshot only to send it.
     pub(crate) catch_ups: Arc<OnceLock<CatchUps>>,
 }
@@ -68,7 +70,16 @@ impl StateMachine {
         snapshots: SnapshotDir,
         in_use: TaskTrackerToken,
     ) -> Self {
-        Self { shard, health, notifier, overlap, snapshots, in_use, catch_ups: Arc::default() }
+        Self {
+            shard,
+            health,
+            notifier,
+            overlap,
+            snapshots,
+            in_use,
+            checkpoint_wait: CheckpointWait::default(),
+            catch_ups: Arc::default(),
+        }
     }
 
     /// Lets the next entry go first, because the next commit waits for it.
@@ -112,6 +123,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             if is_first {
                 is_first = false;
                 self.yield_to_next_entry(responder.is_some()).await;
+            }
+            if self.shard.is_checkpoint_outrun() {
+                self.checkpoint_wait.pause(&self.shard).await;
             }
             let log_id = to_engine(&entry.log_id());
             let mut payload = payload_to_engine(entry.payload);

@@ -1,6 +1,11 @@
-//! The memory of an export, while all that it has not reached yet changes.
+//! The memory of an export or a checkpoint, while all that it has not reached yet changes.
 
-use std::io::Write;
+use std::{
+    io::Write,
+    path::Path,
+    sync::{Arc, Barrier, atomic::Ordering},
+    thread,
+};
 
 use switchboard_engine::{
     Expiry, Rules,
@@ -9,7 +14,8 @@ use switchboard_engine::{
     },
 };
 
-use super::support::{LogDriver, TestReplica, ack, claim, device, enqueue};
+use super::support::{GROUP, LogDriver, TestReplica, ack, claim, device, enqueue};
+use crate::store::slow_callers::SlowDisk;
 
 const USERS: u64 = 2_000;
 
@@ -68,7 +74,7 @@ fn export_beside_changes(change: fn(u64, u64) -> Vec<Command>, memory: MemorySam
     let mut out = InterruptedOutput(Vec::new(), || {
         if !std::mem::replace(&mut is_changed, true) {
             change_all(USERS, 3);
-            Shard::abandon_outgrown_exports([&replica.shard], memory);
+            Shard::bound_copies([&replica.shard], memory);
         }
     });
     let exported = replica.shard.export(&mut out);
@@ -89,4 +95,51 @@ fn an_export_fails_only_if_its_copies_are_a_cause_of_a_full_memory() {
         assert!(export_beside_changes(change, memory(1 << 20, 80)));
         assert!(export_beside_changes(change, memory(1 << 30, 95)));
     }
+}
+
+/// Changes all users while a checkpoint stands at its first body. Returns true if that outruns it.
+fn checkpoint_beside_changes(memory: MemorySample) -> bool {
+    let mut replica = TestReplica::new(1, ShardOptions::default());
+    let files = replica.files.clone();
+    let disk = Arc::new(SlowDisk { files, is_armed: false.into(), gate: Barrier::new(2) });
+    let (log, options) = (replica.log.clone(), replica.options);
+    let open = || Shard::open(log.clone(), disk.clone(), Path::new("/store"), GROUP, options);
+    replica.shard = open().unwrap();
+    let mut driver = LogDriver::initialize(&[&replica], Rules::default());
+    let mut change_all = |round| {
+        let commands = Vec::from_iter((0..USERS).flat_map(|number| change_user(number, round)));
+        for entry in commands.chunks(900) {
+            driver.propose(&[&replica], entry);
+        }
+    };
+    change_all(1);
+    let before = replica.shard.state_hash();
+    Shard::bound_copies([&replica.shard], memory);
+
+    let hash = replica.shard.begin_state_hash();
+    change_all(2);
+    assert!(!replica.shard.is_checkpoint_outrun(), "no entry waits for a hash");
+    assert_eq!(hash.finish(), before);
+
+    disk.is_armed.store(true, Ordering::Relaxed);
+    let outrun = thread::scope(|scope| {
+        let checkpoint = scope.spawn(|| replica.shard.checkpoint());
+        disk.gate.wait();
+        let at_first = replica.shard.is_checkpoint_outrun();
+        change_all(3);
+        let after_changes = replica.shard.is_checkpoint_outrun();
+        disk.gate.wait();
+        // The checkpoint ends although no further entry is applied.
+        checkpoint.join().unwrap().unwrap();
+        assert!(!at_first);
+        after_changes
+    });
+    assert!(!replica.shard.is_checkpoint_outrun());
+    outrun
+}
+
+#[test]
+fn entries_wait_only_while_a_checkpoint_keeps_too_many_copies_of_users() {
+    assert!(checkpoint_beside_changes(memory(1 << 20, 50)));
+    assert!(!checkpoint_beside_changes(memory(1 << 30, 50)));
 }

@@ -92,10 +92,10 @@ fn writes_and_checkpoints_go_on_beside_a_stalled_backup() {
 }
 
 /// Once it is armed, the next opening of a body file meets `gate` twice.
-struct SlowDisk {
-    files: SimFiles,
-    is_armed: AtomicBool,
-    gate: Barrier,
+pub(crate) struct SlowDisk {
+    pub(crate) files: SimFiles,
+    pub(crate) is_armed: AtomicBool,
+    pub(crate) gate: Barrier,
 }
 
 impl Files for SlowDisk {

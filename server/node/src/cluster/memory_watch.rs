@@ -266,7 +266,7 @@ impl MemoryWatch {
                 sleep(MEMORY_CHECK_INTERVAL).await;
                 // These files are in the system's memory, so reading them waits for no disk.
                 self.sample_own_memory();
-                self.abandon_outgrown_exports();
+                self.bound_copies();
                 self.tick_full_shards();
                 mark_full_namespaces(&self.replicas);
             }
@@ -317,10 +317,10 @@ impl MemoryWatch {
         self.replicas.memory.divide(self.replicas.raft())
     }
 
-    fn abandon_outgrown_exports(&self) {
+    fn bound_copies(&self) {
         let own = self.own.lock().sample;
         let replicas = self.replicas.shard_replicas();
-        Shard::abandon_outgrown_exports(replicas.iter().map(|it| &**it.shard()), own);
+        Shard::bound_copies(replicas.iter().map(|it| &**it.shard()), own);
     }
 
     /// Only an entry forgets old message ids, and a full shard may get none.

@@ -5,7 +5,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicUsize, Ordering},
+    atomic::{AtomicU64, AtomicUsize, Ordering},
 };
 
 use parking_lot::Mutex;
@@ -49,7 +49,11 @@ impl ActiveSnapshots {
         self.count.store(snapshots.len(), Ordering::Release);
     }
 
-    #[cfg(test)]
+    /// True if writers should wait for a snapshot's copies of users.
+    pub(crate) fn is_any_outrun(&self) -> bool {
+        self.snapshots.lock().iter().any(|snapshot| snapshot.is_outrun())
+    }
+
     pub(crate) fn count(&self) -> usize {
         self.count.load(Ordering::Relaxed)
     }
@@ -61,12 +65,17 @@ pub(crate) struct SnapshotCopies {
     /// The copies in each bucket; `None` once the snapshot has visited the bucket. Lock order: the
     /// bucket's lock in `UserMap` first, then this one.
     buckets: Box<[Mutex<Option<UserCopies>>]>,
+    /// The memory of `buckets`. A bucket's part changes under its lock.
+    bytes: AtomicU64,
+    /// Writers wait while `bytes` is above this.
+    bytes_max: AtomicU64,
 }
 
 impl Default for SnapshotCopies {
     fn default() -> Self {
         let bucket = |_| Mutex::new(Some(UserCopies::default()));
-        Self { buckets: (0..USER_BUCKETS).map(bucket).collect() }
+        let buckets = (0..USER_BUCKETS).map(bucket).collect();
+        Self { buckets, bytes: AtomicU64::new(0), bytes_max: AtomicU64::new(u64::MAX) }
     }
 }
 
@@ -78,20 +87,29 @@ impl SnapshotCopies {
         {
             let mut record = UserRecord::default();
             user.read_into(&mut record);
+            let bytes_before = copies.memory_bytes();
             copies.insert(name, &record);
+            self.bytes.fetch_add((copies.memory_bytes() - bytes_before) as u64, Ordering::Relaxed);
         }
     }
 
     pub(crate) fn memory_bytes(&self) -> u64 {
-        let of_bucket = |bucket: &Mutex<Option<UserCopies>>| {
-            bucket.lock().as_ref().map_or(0, UserCopies::memory_bytes)
-        };
-        self.buckets.iter().map(of_bucket).sum::<usize>() as u64
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn slow_writers_beyond(&self, bytes_max: u64) {
+        self.bytes_max.store(bytes_max, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_outrun(&self) -> bool {
+        self.memory_bytes() > self.bytes_max.load(Ordering::Relaxed)
     }
 
     /// Removes and returns the copies of a bucket, when the snapshot visits it. From then on, no
     /// more copies are made for this bucket.
     pub(crate) fn take_bucket(&self, bucket: usize) -> Option<UserCopies> {
-        self.buckets.get(bucket)?.lock().take()
+        let copies = self.buckets.get(bucket)?.lock().take()?;
+        self.bytes.fetch_sub(copies.memory_bytes() as u64, Ordering::Relaxed);
+        Some(copies)
     }
 }
