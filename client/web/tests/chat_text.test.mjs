@@ -94,7 +94,8 @@ test("a reload keeps the quote of a draft, names its lost files, and stores no m
     await page.reload();
     await warning.waitFor();
     await eventually(async () => assert.equal(await field.inputValue(), "an answer"));
-    assert.doesNotMatch(await page.evaluate(() => JSON.stringify(sessionStorage)), /tpyo|a question/);
+    const stored = await page.evaluate(() => JSON.stringify(sessionStorage));
+    assert.doesNotMatch(stored, /tpyo|a question/);
   }
   await page.getByText(/^Reply to/).waitFor();
   await chat.checkAccessibility();
