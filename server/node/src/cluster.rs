@@ -18,6 +18,7 @@ pub(crate) mod leaders;
 pub(crate) mod memory_alarm;
 pub(crate) mod memory_allowance;
 pub(crate) mod memory_shares;
+mod memory_sizes;
 pub(crate) mod memory_watch;
 pub(crate) mod notice_limits;
 pub(crate) mod peers;

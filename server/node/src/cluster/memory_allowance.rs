@@ -42,6 +42,18 @@ impl MemoryReports {
         NodeMemoryLimit::new(self.own_machine_bytes, self.configured_bytes_max)
     }
 
+    /// Adds what the node `teller` reports about itself or about another node.
+    pub(super) fn add_machine(&mut self, teller: NodeId, machine: Machine) {
+        // What a node says of another one may be older than what this node has heard. A size from
+        // the disk, which has no limit for values, may be older too. Then the smaller one is safe.
+        let is_better = self.machines.get(&machine.node_id).is_none_or(|known| {
+            known.value_bytes_max == 0 && machine.memory_bytes <= known.memory_bytes
+        });
+        if machine.node_id == teller || is_better {
+            self.machines.insert(machine.node_id, machine);
+        }
+    }
+
     fn limit_of(&self, machine: &Machine) -> NodeMemoryLimit {
         let assumed = NodeMemoryLimit::new(Some(machine.memory_bytes), self.configured_bytes_max);
         match machine.value_bytes_max {

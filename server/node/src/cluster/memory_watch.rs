@@ -26,6 +26,7 @@ use super::{
     memory_alarm::{MemoryPressure, MemoryRefusal, RecentLows},
     memory_allowance::measure_group,
     memory_shares::{GroupUsage, MemoryShares, list_holdings},
+    memory_sizes::MemorySizes,
     notice_limits::mark_full_namespaces,
     peers::PeerNodes,
     replicas::Replicas,
@@ -96,6 +97,7 @@ pub(crate) struct MemoryWatch {
     replicas: Arc<Replicas>,
     peers: Arc<PeerNodes>,
     machine: MachineMemory,
+    sizes_at_start: MemorySizes,
     /// Sized by the memory that the node has at its start.
     pub(crate) client_budget: Arc<ClientBudget>,
     /// The lock is not held during I/O, or together with another one.
@@ -126,11 +128,14 @@ impl MemoryWatch {
         configured_bytes_max: u64,
     ) -> Arc<Self> {
         replicas.memory.reports.lock().configured_bytes_max = configured_bytes_max;
+        let sizes_at_start = MemorySizes::load(replicas.raft(), peers);
+        replicas.memory.reports.lock().machines.extend(sizes_at_start.machines());
         let watch = Self {
             replicas: replicas.clone(),
             peers: peers.clone(),
             client_budget: new_client_budget(machine.total_bytes()),
             machine,
+            sizes_at_start,
             own: Mutex::default(),
         };
         watch.sample_own_memory();
@@ -277,7 +282,8 @@ impl MemoryWatch {
                 sleep(self.choose_poll_interval()).await;
             }
         };
-        tokio::join!(sample, poll, self.defragment_when_due());
+        let save = self.sizes_at_start.clone().keep_up_to_date(&self.replicas, &self.peers);
+        tokio::join!(sample, poll, save, self.defragment_when_due());
     }
 
     fn choose_poll_interval(&self) -> Duration {
@@ -348,16 +354,16 @@ impl MemoryWatch {
             Some((node, timeout(MEMORY_POLL_INTERVAL, response).await.ok()?.ok()?))
         });
         let responses = join_all(polls).await;
+        // After a restart, the replica of the meta group may not show all members yet.
+        let saved = self.peers.membership();
+        let all_members = || members.iter().chain(saved.iter().flat_map(|it| &it.members));
         let mut reports = self.replicas.memory.reports.lock();
         reports.is_other_exhausted = false;
         let mut usage = BTreeMap::<GroupId, GroupUsage>::new();
         for (node, response) in responses.into_iter().flatten() {
             reports.is_other_exhausted |= response.is_exhausted;
             for machine in response.machines {
-                // What a node says of another one may be older than what this node has heard.
-                if machine.node_id == node || !reports.machines.contains_key(&machine.node_id) {
-                    reports.machines.insert(machine.node_id, machine);
-                }
+                reports.add_machine(node, machine);
             }
             for Replica { group, value_bytes, other_bytes } in response.replicas {
                 let largest = usage.entry(group).or_default();
@@ -366,7 +372,7 @@ impl MemoryWatch {
             }
         }
         reports.usage.extend(usage);
-        reports.machines.retain(|node, _| members.iter().any(|it| it.node_id == *node));
+        reports.machines.retain(|node, _| all_members().any(|it| it.node_id == *node));
     }
 
     /// Frees the memory that removed values have left between the others. Does not return.

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use crate::{
     cluster::TestStores,
-    harness::{TestStore, config, member_config, start_in},
+    harness::{TestStore, address, config, member_config, start_in},
     retries::{retry_unavailable, wait_for, wait_until},
 };
 
@@ -213,6 +213,55 @@ async fn all_nodes_follow_the_smallest_one_also_while_it_is_down() {
     }
     nodes.stores.push(containers[1].start(configs[1].clone()).await);
     wait_for_limit(&nodes.stores[1], is_small).await;
+    nodes.shutdown().await;
+}
+
+fn read_saved_sizes(config: &StoreConfig) -> serde_json::Value {
+    let json = fs::read(config.data.join("memory.json")).unwrap_or_default();
+    serde_json::from_slice(&json).unwrap_or_default()
+}
+
+async fn wait_for_saved_size(config: &StoreConfig, node: &str, mib: u64) {
+    let is_saved = async || read_saved_sizes(config)["memory_bytes"][node] == mib << 20;
+    wait_until("the saved size", is_saved).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_is_down_still_counts_after_all_others_have_restarted() {
+    let containers = [1_000, 1_000, 10].map(Container::with_mib);
+    let mut nodes = start_grown_cluster(&containers).await;
+    let configs = [0, 1, 2].map(|at| StoreConfig {
+        listen: address(&nodes.stores[at].server, "store-grpc"),
+        ..member_config(nodes.dirs[at].path(), at as u64 + 1)
+    });
+    wait_for_saved_size(&configs[0], "3", 10).await;
+    wait_for_saved_size(&configs[1], "3", 10).await;
+    for store in nodes.stores.drain(..) {
+        store.server.shutdown().await;
+    }
+
+    let mut foreign = read_saved_sizes(&configs[1]);
+    foreign["cluster_id"] = "0".repeat(32).into();
+    foreign["memory_bytes"]["3"] = (5 << 20).into();
+    fs::write(configs[1].data.join("memory.json"), foreign.to_string()).unwrap();
+    fs::write(configs[2].data.join("memory.json"), "damaged").unwrap();
+    for at in 0..2 {
+        nodes.stores.push(containers[at].start(configs[at].clone()).await);
+    }
+    for store in &nodes.stores {
+        store.server.ready().await;
+        wait_for_limit(store, |bytes| bytes.abs_diff(SMALL_LIMIT) < 4).await;
+    }
+    let stored = fill(&mut RespClient::connect(&nodes.stores[0]).await, 1_300).await;
+    assert!(stored < SMALL_LIMIT as usize / VALUE_BYTES, "{stored}");
+
+    containers[2].resize(100);
+    nodes.stores.push(containers[2].start(configs[2].clone()).await);
+    for store in &nodes.stores {
+        wait_for_limit(store, |bytes| bytes > 2 * SMALL_LIMIT).await;
+    }
+    wait_for_saved_size(&configs[0], "3", 100).await;
+    wait_for_saved_size(&configs[2], "1", 1_000).await;
     nodes.shutdown().await;
 }
 
