@@ -70,8 +70,8 @@ fn reserve(store: &Store, cart: &str, item: &str, lifetime: Duration) -> Fallibl
     Ok(store.values().apply(&batch)?)
 }
 
-/// A repeated notice has the same receipt. Its mark and the stock change in one step, so the repeat
-/// releases nothing.
+/// Records the notice's receipt and releases the stock in one step. A repeated notice has the same
+/// receipt, so it releases nothing.
 fn release_stock(store: &Store, cart: &ExpiredValue, out: &mut impl Write) -> Fallible {
     let name = String::from_utf8_lossy(cart.key());
     let mark = cart.receipt().to_string();

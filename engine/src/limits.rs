@@ -265,7 +265,7 @@ pub(crate) const WATCHER_LAG_MAX: Duration = Duration::from_secs(30);
 const _: () = assert!(100_000 * (90 + 512) <= WATCH_BYTES_MAX - WATCH_DATA_BYTES);
 /// How often a waiting watch of the embedded store looks for expired values.
 pub(crate) const WATCH_EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
-/// The shortest lifetime of notices.
+/// The shortest time for which a rule may keep notices.
 pub const NOTICE_LIFETIME_MS_MIN: u64 = 1_000;
 /// The notices that a take asks for by default.
 pub const TAKE_COUNT_DEFAULT: usize = 100;

@@ -31,7 +31,7 @@ redacted_debug!(MessageDeadline { ack_within_ms } redacted { note });
 /// If the deadline has no room, nothing is stored, and the reply is that to a refused write of a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EnqueueWithDeadline {
-    /// It is boxed, so that all other commands stay as small as they are.
+    /// The deadline is boxed, because every command takes the memory of the largest kind.
     pub deadline: Box<MessageDeadline>,
     /// The shard's limit for values, as in a [`WriteValue`](super::WriteValue).
     pub memory_bytes_max: u64,

@@ -1,5 +1,5 @@
-//! Hands each notice to one worker at a time. Leases are only in this process's memory, so a take writes
-//! nothing, and a new leader hands the notices out again.
+//! Hands each notice to one worker at a time. Leases are only in this process's memory, so they need no
+//! log entry, and a new leader hands the notices out again.
 //!
 //! ```text
 //!   notices ── cursor ──▶ available ── take ──▶ leased ── ack ──▶ forgotten

@@ -3,8 +3,8 @@
 //! ```text
 //! mark │ namespace length u8, namespace │ expiry u64 │ version u64 │ hash u64 │ user length u8, user │ key
 //! ```
-//! The three numbers are big-endian, so the notices of a namespace lie together, oldest first. They
-//! identify the notice, so a worker's receipt has a fixed length and holds no key.
+//! The expiry, the version and the hash are big-endian, so the notices of a namespace sort oldest first.
+//! These three identify the notice. So a worker's receipt has a fixed length, and holds no key.
 
 use std::{hash::Hasher as _, ops::Bound};
 

@@ -5,8 +5,8 @@
 //! of a split. Each older record of the namespace is hidden. The data of the mark is the last name
 //! that was visited.
 //!
-//! A hidden value that had expired before its flush still gives a notice. So a flush that finds such
-//! values records its *time* too. A second flush replaces the mark, but not the time of the first.
+//! A value that expired before a flush still gives a notice, although the flush hides it. So if expired
+//! values exist, a flush also records its *time*. A second flush replaces the mark, and keeps that time.
 //!
 //! A *trim* frees the values and the notices that a split has given to the other half. The shard's
 //! range hides them already.

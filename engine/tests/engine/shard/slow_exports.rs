@@ -102,7 +102,8 @@ fn checkpoint_beside_changes(memory: MemorySample) -> bool {
     let mut replica = TestReplica::new(1, ShardOptions::default());
     let files = replica.files.clone();
     let disk = Arc::new(SlowDisk { files, is_armed: false.into(), gate: Barrier::new(2) });
-    let (log, options) = (replica.log.clone(), replica.options);
+    let log = replica.log.clone();
+    let options = replica.options;
     let open = || Shard::open(log.clone(), disk.clone(), Path::new("/store"), GROUP, options);
     replica.shard = open().unwrap();
     let mut driver = LogDriver::initialize(&[&replica], Rules::default());

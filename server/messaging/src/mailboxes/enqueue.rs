@@ -212,7 +212,7 @@ fn count_kept_out(reason: &'static str) {
     metrics::counter!("switchboard_store_kept_out_total", "reason" => reason).increment(1);
 }
 
-/// The refusal is final. If the sender repeated the message by itself, later ones would have overtaken it.
+/// A refused deadline is not retryable, because the sender's later messages would overtake a retry.
 fn refusal_result(refusal: DeadlineRefusal) -> EnqueueResult {
     let result = v1::EnqueueRequest::status_only_result(ItemStatus::Invalid);
     EnqueueResult { deadline_refusal: refusal.into(), ..result }
