@@ -149,8 +149,8 @@ alarms! {
     /// For a minute, a shard has kept its core 80 % busy, while other cores lead no shard. A
     /// [hot key](../operations/monitor.md#find-what-is-busy) does not raise it.
     SPLIT = "split", [store], Warning;
-    /// A [split](../operations/resize.md#split-shards) would fill 70 to 90 % of the node's memory,
-    /// so split before the data grows further. Above 90 %, it is too late, and the alarm ends.
+    /// A [split](../operations/resize.md#split-shards) will soon no longer fit into the node's memory,
+    /// so split before the data grows further. Once it is too late, the alarm ends.
     SPLIT_MEMORY = "split_memory", [store], Warning;
     /// The process cannot register: the store is down, the setting `store` is wrong, or the
     /// certificate has the wrong role. The process keeps trying. It is not ready, so clients use
