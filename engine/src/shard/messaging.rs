@@ -174,6 +174,12 @@ impl Shard {
         self.state().mailboxes().stat(device, now_ms)
     }
 
+    /// The lowest seq above `seq` that waits in a device's mailbox.
+    #[must_use]
+    pub fn find_seq_after(&self, device: &DeviceId, seq: u64) -> Option<u64> {
+        self.state().mailboxes().find_seq_after(device, seq)
+    }
+
     /// True if a message of `device` expires after the last entry, and not after `now_ms`.
     pub(crate) fn has_newly_expired_message(&self, device: &DeviceId, now_ms: u64) -> bool {
         self.state.load().mailboxes().has_newly_expired_message(device, now_ms)

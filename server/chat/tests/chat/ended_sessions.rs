@@ -263,6 +263,26 @@ async fn a_phone_or_tab_that_returns_without_reading_is_woken_when_it_leaves_aga
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_message_that_comes_just_after_a_session_counts_for_no_session() {
+    let cluster = EventCluster::start(1).await;
+    let mut webhook = WebhookReceiver::start().await;
+    let chat = cluster.start_waking_chat(&webhook).await;
+    for user in (0..30).map(|number| format!("user-{number}")) {
+        let first_session = cluster.claim(vec![phone(&user)]).await;
+        cluster.client.release(first_session).await.unwrap();
+        cluster.enqueue(vec![text_to(&user)]).await;
+        let second_session = cluster.claim(vec![phone(&user)]).await;
+        cluster.client.release(second_session).await.unwrap();
+    }
+    let probe = cluster.claim(vec![phone("probe")]).await;
+    cluster.enqueue(vec![text_to("probe")]).await;
+    cluster.client.release(probe).await.unwrap();
+
+    assert_woken(&mut webhook, chat, list_phones(["probe"])).await;
+    shut_down(cluster.stores).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_tab_that_closes_with_a_message_unread_wakes_the_primary_device() {
     let cluster = EventCluster::start(1).await;
     let mut webhook = WebhookReceiver::start().await;

@@ -169,11 +169,11 @@ impl EndedSession {
         let mut device = find_device_to_wake(shard, session)?;
         let inherited = recent.find_epoch(&device, session.connected_at_ms);
         let epoch = inherited.map_or(session.epoch, |epoch| epoch.min(session.epoch));
-        if !may_have_unread_message(shard, &device, session, epoch) {
-            return None;
-        }
         let generation = shard.last_position().generation();
         let ended_at = Position::new(generation, entry.log_id.index, u16::MAX)?;
+        if !may_have_unread_message(shard, &device, session, epoch, ended_at) {
+            return None;
+        }
         // A slice would keep the whole entry in memory.
         device.user = Bytes::copy_from_slice(&device.user);
         recent.insert(device.clone(), epoch, shard.calendar().to_unix_ms(entry.stamp_ms));
@@ -185,10 +185,11 @@ impl EndedSession {
     pub(super) fn find_hidden(replica: &Group, session: &Session) -> Option<Self> {
         let shard = replica.shard();
         let device = find_device_to_wake(shard, session)?;
-        if !may_have_unread_message(shard, &device, session, session.epoch) {
+        let ended_at = shard.last_position();
+        if !may_have_unread_message(shard, &device, session, session.epoch, ended_at) {
             return None;
         }
-        Some(Self { device, epoch: session.epoch, ended_at: shard.last_position(), gateway: None })
+        Some(Self { device, epoch: session.epoch, ended_at, gateway: None })
     }
 
     /// True if a message of the session waits that wakes a device. Also true if there are too many
@@ -235,14 +236,17 @@ fn find_device_to_wake(shard: &Shard, session: &Session) -> Option<DeviceId> {
     Some(device)
 }
 
-/// True if `device` has got a message after `epoch`, and the login of `session` is still valid.
+/// True if `device` has got a message between `epoch` and `ended_at`, and the login of `session` is
+/// still valid. The shard may have stored later messages by now.
 fn may_have_unread_message(
     shard: &Shard,
     device: &DeviceId,
     session: &Session,
     epoch: u64,
+    ended_at: Position,
 ) -> bool {
-    shard.stat(device).tail > epoch && !shard.is_revoked(device, session.connected_at_ms)
+    shard.find_seq_after(device, epoch).is_some_and(|seq| seq <= ended_at.get())
+        && !shard.is_revoked(device, session.connected_at_ms)
 }
 
 /// A tab either has a session for the primary device, because it was resumed, or has disappeared.

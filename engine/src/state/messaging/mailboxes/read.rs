@@ -82,6 +82,14 @@ impl ShardMailboxes<'_> {
         MailboxStat { oldest_at_ms: self.calendar().recorded_unix_ms(stat.oldest_at_ms), ..stat }
     }
 
+    pub(crate) fn find_seq_after(&self, device: &DeviceId, seq: u64) -> Option<u64> {
+        let now_ms = self.log_time_ms();
+        self.users.read(&device.user, |user| {
+            let mut later = user.mailbox(device.device).messages_after(seq);
+            later.find(|message| !message.is_expired(now_ms)).map(QueuedMessage::seq)
+        })
+    }
+
     pub(crate) fn deepest_mailboxes(&self, count: usize) -> Vec<(DeviceId, MailboxStat)> {
         // Descending by the number of messages.
         let mut deepest: Vec<(u64, DeviceId)> = Vec::new();
