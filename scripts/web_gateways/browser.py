@@ -7,6 +7,7 @@ import os
 import random
 import shutil
 import subprocess
+import threading
 import urllib.parse
 from dataclasses import dataclass, field
 from typing import Any
@@ -69,11 +70,13 @@ def start_chromium(site: Site, profile: str) -> str:
     ]
     flags += ["--no-sandbox"] if os.geteuid() == 0 else []
     command = [shutil.which("chromium") or "chromium", *flags]
-    process = subprocess.Popen(command, stderr=subprocess.PIPE, text=True)
+    process = subprocess.Popen(command, stderr=subprocess.PIPE, text=True, errors="replace")
     site.cleanup.callback(process.wait)
     site.cleanup.callback(process.terminate)
     assert process.stderr
     listening = next(line for line in process.stderr if "DevTools listening" in line)
+    # A full pipe would stop the browser at its next warning.
+    threading.Thread(target=process.stderr.read, daemon=True).start()
     return str(urllib.parse.urlparse(listening.split()[-1]).netloc)
 
 
@@ -128,7 +131,7 @@ async def inject_fault(site: Site, round: int, victim: Worker) -> None:
     elif round == 6:
         victim.process.kill()
     elif round == 9:
-        next(node for node in site.nodes if node.leads()).process.kill()
+        await site.kill_leader()
 
 
 async def send_round(worker: Worker, round: int) -> None:

@@ -148,7 +148,7 @@ async def check_pages(site: Site) -> None:
         await visit.send(EVENTS[300:450])
 
     await asyncio.gather(*map(deploy_while_sending, visits))
-    next(node for node in site.nodes if node.leads()).process.kill()
+    await site.kill_leader()
     await asyncio.gather(*(visit.send(EVENTS[450:]) for visit in visits))
     for visit in visits:
         await visit.expect("it shows each event once, in order", lambda lines: lines == EVENTS)

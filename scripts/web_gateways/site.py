@@ -112,6 +112,17 @@ class Site:
         self.cleanup.callback(process.wait)
         self.cleanup.callback(process.kill)
 
+    async def kill_leader(self) -> None:
+        """Waits for one, because no node leads during an election or a transfer."""
+        leaders: list[Node] = []
+
+        def find_leaders() -> list[Node]:
+            leaders.extend(node for node in self.nodes if node.leads())
+            return leaders
+
+        await wait_for("a node leads", find_leaders)
+        leaders[0].process.kill()
+
     def start_worker(self, file: str) -> Worker:
         command = install_example(file)
         command += ["login-secret", "0", "--back-end", "back-end-secret", "0", *self.store]

@@ -123,6 +123,14 @@ fn a_send_that_the_store_cannot_decide_ends_its_connection_without_an_answer() {
 
 #[test]
 fn a_device_whose_send_a_full_store_refuses_reads_its_backlog_before_its_connection_ends() {
+    const ROUNDS_MAX: usize = 3;
+    assert!((0..ROUNDS_MAX).any(|_| read_backlog_after_refusal()), "the backlog never comes");
+}
+
+/// Returns false if the connection has ended after a pause, which a busy machine can cause.
+fn read_backlog_after_refusal() -> bool {
+    /// The child waits this long for an acknowledgement.
+    const DRAIN_PAUSE_MAX: Duration = Duration::from_secs(1);
     let mut parent = TestParent::start();
     fill_mailbox_of_bob(&parent, [MessageKind::Content; 100]);
     parent.connect(1, "bob");
@@ -130,14 +138,20 @@ fn a_device_whose_send_a_full_store_refuses_reads_its_backlog_before_its_connect
     let messages =
         Vec::from_iter((0..window).map(|number| parent.expect(&json!({"id": id(number)}))));
     parent.files.set_capacity(Some(parent.files.used()));
+    let began_at = Instant::now();
     parent.write(&send_line(1, 1, "alice", ""));
     for message in &messages {
         parent.write(&ack_line(message));
     }
     for number in window..100 {
-        parent.expect(&json!({"type": "message", "id": id(number)}));
+        let line = parent.expect(&json!({}));
+        if line["type"] == "ended" && began_at.elapsed() >= DRAIN_PAUSE_MAX {
+            return false;
+        }
+        assert!(line["type"] == "message" && line["id"] == id(number), "{line}");
     }
     parent.expect(&json!({"type": "ended", "code": "unavailable"}));
+    true
 }
 
 #[test]

@@ -3,10 +3,11 @@
 use switchboard_admin::view::find_problems;
 use switchboard_api::v1::{self, ItemStatus};
 use switchboard_harness::RespClient;
+use switchboard_store::StoreConfig;
 use tonic::Code;
 
 use crate::{
-    harness::{TestStore, config, device, message},
+    harness::{LONG_LEASE_MS, TestStore, config, device, message},
     memory::{Container, rebalance, start_grown_cluster, wait_for_alarm},
     retries::{retry_unavailable, wait_until},
 };
@@ -79,7 +80,8 @@ async fn equal_nodes_share_a_backlog_beside_one_tag_and_the_plan_has_the_room_of
 async fn a_backlog_raises_an_alarm_and_then_a_failure_and_both_end_as_it_drains() {
     let dir = tempfile::tempdir().unwrap();
     let container = Container::with_mib(4);
-    let mut store = container.start(config(dir.path())).await;
+    let config = StoreConfig { lease_ms: LONG_LEASE_MS, ..config(dir.path()) };
+    let mut store = container.start(config).await;
     let fails = async |store: &TestStore| {
         let problems = find_problems(&store.server.admin().collect_view().await);
         problems.iter().any(|problem| problem.is_failure && problem.refuses_clients)

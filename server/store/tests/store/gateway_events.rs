@@ -10,7 +10,8 @@ use switchboard_api::{
 use tonic::{Streaming, transport::Channel};
 
 use crate::harness::{
-    TestStore, address, assert_status, config, device, message, start, start_configured,
+    LONG_LEASE_MS, TestStore, address, assert_status, config, device, message, start,
+    start_configured,
 };
 
 async fn watch(
@@ -69,6 +70,7 @@ async fn an_event_has_a_small_message_as_a_fetch_returns_it_if_the_gateway_asks(
 async fn an_event_has_no_message_that_the_devices_mailbox_has_refused() {
     let dir = tempfile::tempdir().unwrap();
     let mut configured = config(dir.path());
+    configured.lease_ms = LONG_LEASE_MS;
     configured.limits.mailbox_messages_max = 10;
     let mut store = start_configured(configured).await.unwrap();
     let with_phone = connect(&mut store, "bob", 1).await;

@@ -33,7 +33,7 @@ pub(crate) struct TestStore {
 }
 
 /// Longer than every test, because no gateway renews its lease.
-const LONG_LEASE_MS: u64 = 3_600_000;
+pub(crate) const LONG_LEASE_MS: u64 = 3_600_000;
 
 /// Returns the configuration for a one-node cluster that has few shards and listens on free ports.
 pub(crate) fn config(data: &Path) -> StoreConfig {

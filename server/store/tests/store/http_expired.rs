@@ -16,6 +16,7 @@ use crate::{
     http_api::{BackEnd, api_key_client, assert_valid, create_back_end},
 };
 
+const CONTINUE: &str = "HTTP/1.1 100 Continue\r\n\r\n";
 const DEADLINES: &str = "switchboard.unacknowledged";
 /// Just below the longest wait.
 const EARLY_END: Duration = Duration::from_secs(50);
@@ -37,17 +38,22 @@ async fn put_cart(shop: &BackEnd) -> Value {
     shop.request("PUT", "/v1/values/cart?namespace=carts&user=ann", body).await.json
 }
 
-/// Begins the longest wait, and leaves the answer unread.
+/// Begins the longest wait, and leaves the answer unread. The node has checked the key by then.
 async fn begin_take(shop: &BackEnd) -> TcpStream {
     let body = r#"{"namespace": "carts", "wait_ms": 60000, "lease_ms": 3600000}"#;
-    let request = format!(
+    let head = format!(
         "POST /v1/expired/take HTTP/1.1\r\nHost: store\r\nAuthorization: Bearer {}\r\n\
-         Connection: close\r\nContent-Length: {}\r\n\r\n{body}",
+         Connection: close\r\nExpect: 100-continue\r\nContent-Length: {}\r\n\r\n",
         shop.key,
         body.len()
     );
     let mut stream = TcpStream::connect(shop.store).await.unwrap();
-    stream.write_all(request.as_bytes()).await.unwrap();
+    stream.write_all(head.as_bytes()).await.unwrap();
+    // A shutdown closes a connection without an answer, unless its request has been read.
+    let mut interim = [0_u8; CONTINUE.len()];
+    stream.read_exact(&mut interim).await.unwrap();
+    assert_eq!(String::from_utf8_lossy(&interim), CONTINUE);
+    stream.write_all(body.as_bytes()).await.unwrap();
     stream
 }
 

@@ -70,9 +70,30 @@ fn set(key: impl std::fmt::Display) -> String {
 async fn fill(client: &mut RespClient, count: usize) -> usize {
     let mut stored = 0;
     for first in (0..count).step_by(100) {
-        let replies = client.pipeline((first..first + 100).map(set)).await;
-        assert!(replies.iter().all(|it| it == "OK" || it.starts_with("-OOM")), "{replies:?}");
-        stored += replies.iter().filter(|it| *it == "OK").count();
+        stored += set_hundred(client, first).await;
+    }
+    stored
+}
+
+async fn set_hundred(client: &mut RespClient, first: usize) -> usize {
+    let replies = client.pipeline((first..first + 100).map(set)).await;
+    assert!(replies.iter().all(|it| it == "OK" || it.starts_with("-OOM")), "{replies:?}");
+    replies.iter().filter(|it| *it == "OK").count()
+}
+
+/// Like [`fill`], for nodes that have all shards. A leader counts the other shards by its own
+/// replicas, so it would admit too much while these lag.
+async fn fill_cluster(stores: &[TestStore], count: usize) -> usize {
+    let list_applied = |store: &TestStore| {
+        let replicas = store.server.node().replicas.shard_replicas();
+        Vec::from_iter(replicas.iter().map(|replica| replica.shard().applied()))
+    };
+    let are_level = || stores.iter().all(|it| list_applied(it) == list_applied(&stores[0]));
+    let mut client = RespClient::connect(&stores[0]).await;
+    let mut stored = 0;
+    for first in (0..count).step_by(100) {
+        wait_until("no replica lags", async || are_level()).await;
+        stored += set_hundred(&mut client, first).await;
     }
     stored
 }
@@ -204,7 +225,7 @@ async fn all_nodes_follow_the_smallest_one_also_while_it_is_down() {
         store.server.ready().await;
         wait_for_limit(store, is_small).await;
     }
-    let stored = fill(&mut RespClient::connect(&nodes.stores[0]).await, 1_300).await;
+    let stored = fill_cluster(&nodes.stores, 1_300).await;
     assert!(stored < SMALL_LIMIT as usize / VALUE_BYTES, "{stored}");
     nodes.assert_equal_replicas().await;
 
@@ -252,7 +273,7 @@ async fn a_node_that_is_down_still_counts_after_all_others_have_restarted() {
         store.server.ready().await;
         wait_for_limit(store, |bytes| bytes.abs_diff(SMALL_LIMIT) < 4).await;
     }
-    let stored = fill(&mut RespClient::connect(&nodes.stores[0]).await, 1_300).await;
+    let stored = fill_cluster(&nodes.stores, 1_300).await;
     assert!(stored < SMALL_LIMIT as usize / VALUE_BYTES, "{stored}");
 
     containers[2].resize(100);

@@ -13,8 +13,8 @@ use switchboard_engine::internal::Formats;
 use switchboard_store::StoreConfig;
 
 use crate::harness::{
-    TestStore, assert_status, claim_with_token, config, device, forget_push_token, message,
-    push_token, single, start, start_configured,
+    LONG_LEASE_MS, TestStore, assert_status, claim_with_token, config, device, forget_push_token,
+    message, push_token, single, start, start_configured,
 };
 use crate::retries::wait_until;
 
@@ -205,7 +205,8 @@ async fn a_user_has_16_devices_at_most() {
 async fn from_format_11_on_a_revoked_device_takes_no_other_number_and_no_tab() {
     for (newest, is_covered) in [(10, false), (11, true)] {
         let dir = tempfile::tempdir().unwrap();
-        let config = StoreConfig { formats: Formats { oldest: 1, newest }, ..config(dir.path()) };
+        let formats = Formats { oldest: 1, newest };
+        let config = StoreConfig { formats, lease_ms: LONG_LEASE_MS, ..config(dir.path()) };
         let mut store = start_configured(config).await.unwrap();
         let (gateway_id, incarnation) = store.register("one", Kind::Gateway).await;
         let mut users = UserServiceClient::new(store.channel.clone());
