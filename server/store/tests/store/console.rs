@@ -7,7 +7,7 @@ use switchboard_harness::RespClient;
 use crate::{
     cluster::{TestStores, send},
     harness::{TestStore, address, config, device, member_config, start, start_configured},
-    http_api::{ApiResponse, BackEnd, assert_valid, create_back_end, send_request},
+    http_api::{ApiResponse, BackEnd, assert_valid, create_back_end, send_request, wait_for_key},
     retries::{wait_for, wait_until},
     shard_moves::start_with_spare_node,
     values::connect,
@@ -329,6 +329,7 @@ async fn the_last_node_of_three_still_shows_the_cluster_and_its_mailboxes() {
     })
     .await;
     let wait_for_mailboxes = async |store: &TestStore| {
+        wait_for_key(store, &operator.key).await;
         let store = address(&store.server, "store-http");
         let operator = BackEnd { store, key: operator.key.clone() };
         wait_until("the deepest mailboxes are listed", async || {

@@ -7,6 +7,7 @@ use switchboard_api::{
     shard_of,
     v1::{self, api_key_service_client::ApiKeyServiceClient},
 };
+use switchboard_node::check_api_key;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
@@ -111,12 +112,19 @@ pub(crate) fn api_key_client(store: &TestStore) -> ApiKeyServiceClient<Channel> 
     ApiKeyServiceClient::new(store.channel.clone())
 }
 
+/// A follower of the meta group learns of a key a moment after its creation.
+pub(crate) async fn wait_for_key(store: &TestStore, key: &str) {
+    let replicas = &store.server.node().replicas;
+    wait_until("the node knows the key", async || check_api_key(replicas, key).is_some()).await;
+}
+
 /// Creates a key. Returns a back end that uses it, and the id of the key.
 pub(crate) async fn create_back_end(store: &TestStore, scopes: &[&str]) -> (BackEnd, String) {
     let scopes = scopes.iter().map(|scope| (*scope).to_owned()).collect();
     let request = v1::CreateApiKeyRequest { name: "shop".to_owned(), scopes, ..Default::default() };
     let mut keys = api_key_client(store);
     let created = retry_unavailable(async || keys.create(request.clone()).await).await.into_inner();
+    wait_for_key(store, &created.secret).await;
     let store = address(&store.server, "store-http");
     (BackEnd { store, key: created.secret }, created.key.unwrap().id)
 }
