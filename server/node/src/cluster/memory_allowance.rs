@@ -20,6 +20,8 @@ use super::memory_shares::{GroupUsage, MemoryShares, MemorySurvey, list_holdings
 const MEMORY_TIGHT_SHARE_AGE: Duration = Duration::from_micros(50);
 /// The same for a cluster of one shard. No other shard takes its room away.
 const MEMORY_ONLY_SHARE_AGE: Duration = Duration::from_millis(1);
+/// While one thread makes new shares, the others use the old ones for at most this time.
+const MEMORY_DIVISION_WAIT_MAX: Duration = Duration::from_millis(1);
 
 /// What this node has measured or heard. The usage of its own replicas is read when it is needed.
 #[derive(Default)]
@@ -95,10 +97,10 @@ impl Default for MemoryAllowance {
 impl MemoryAllowance {
     pub(super) fn shares(&self, raft: &Node) -> Arc<MemoryShares> {
         let mut current = self.current.lock();
-        // Other threads use the old shares while this one makes new ones.
-        if current.expires_at.take_if(|at| *at <= Instant::now()).is_none() {
+        if current.expires_at.is_none_or(|at| at > Instant::now()) {
             return current.shares.clone();
         }
+        current.expires_at = Some(Instant::now() + MEMORY_DIVISION_WAIT_MAX);
         drop(current);
         self.divide(raft)
     }

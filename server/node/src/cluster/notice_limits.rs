@@ -34,6 +34,7 @@ pub(crate) fn measure_notices(replicas: &Replicas) -> BTreeMap<Bytes, u64> {
 
 /// Call it regularly, and after notices were deleted.
 pub(crate) fn mark_full_namespaces(replicas: &Replicas) {
+    let _marking = replicas.notice_marking.lock();
     let mut percents = measure_notices(replicas);
     percents.retain(|_, percent| *percent >= 100);
     for group in replicas.shard_replicas() {

@@ -36,6 +36,8 @@ pub struct Replicas {
     raft: Node,
     activity: Arc<ActivityHistory>,
     pub(super) memory: MemoryAllowance,
+    /// Held while notices are measured and marked, so that no older measurement is marked last.
+    pub(super) notice_marking: parking_lot::Mutex<()>,
     scan_threads: Arc<tokio::sync::Semaphore>,
     /// When a client has last presented an unknown API key. The lock is held for one access.
     pub(crate) unknown_key_at: parking_lot::Mutex<Option<Instant>>,
@@ -49,6 +51,7 @@ impl Replicas {
             unknown_key_at: parking_lot::Mutex::default(),
             raft,
             memory: MemoryAllowance::default(),
+            notice_marking: parking_lot::Mutex::default(),
             activity: Arc::new(ActivityHistory::new(Instant::now())),
         });
         // The replicas hold the peers, so a strong reference would keep both alive.
