@@ -17,6 +17,7 @@ mod mailbox_memory;
 mod pipe;
 mod rebalance;
 mod revocations;
+mod same_job;
 mod session_map;
 mod values_embedded;
 mod values_redis;
@@ -68,6 +69,7 @@ pub const ROWS: &[ReportRow] = &[
     ReportRow { id: "C21", name: "grpc-values", measure: values_three::measure },
     ReportRow { id: "C22", name: "embedded-size", measure: values_size::measure },
     ReportRow { id: "C23", name: "web-traffic", measure: web_traffic::measure },
+    ReportRow { id: "C24", name: "same-job", measure: same_job::measure },
     ReportRow { id: "C26", name: "expired-values", measure: expired_values::measure },
 ];
 
@@ -122,7 +124,7 @@ const SHALLOW: LoadDepth = LoadDepth { batches: 16, batch_items: 16 };
 const CONNECTIONS: usize = 2;
 
 impl LoadDepth {
-    fn items(self) -> usize {
+    const fn items(self) -> usize {
         self.batches * self.batch_items
     }
 

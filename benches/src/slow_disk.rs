@@ -41,13 +41,23 @@ impl SlowDisk {
     /// Fails if the writes of a server of the Redis protocol bypass the library.
     pub(crate) fn ensure_used_by(server: SocketAddr) -> Result<()> {
         let mut client = RedisClient::connect(server)?;
+        Self::ensure_writes_wait(1, |value| client.call(&[b"SET", b"trial", value]).map(drop))
+    }
+
+    /// Fails unless `write` waits for this many syncs in a row. Each call gets a new value.
+    pub(crate) fn ensure_writes_wait(
+        syncs: u32,
+        mut write: impl FnMut(&[u8]) -> Result<()>,
+    ) -> Result<()> {
+        let latency_min = syncs * SYNC_DELAY;
         for number in 0..TRIAL_WRITES {
             let started = Instant::now();
-            client.call(&[b"SET", b"trial", number.to_string().as_bytes()])?;
+            write(number.to_string().as_bytes())?;
             let latency = started.elapsed();
             ensure!(
-                latency >= SYNC_DELAY,
-                "a write to the slow disk took only {latency:?}: use a dynamically linked server"
+                latency >= latency_min,
+                "a write to the slow disk took {latency:?}, but its syncs take {latency_min:?}: \
+                 use a dynamically linked server that syncs before it answers"
             );
         }
         Ok(())

@@ -20,6 +20,8 @@ pub(super) const PROGRAM: &str = "redis-server";
 
 /// Options of a server that syncs every command before it answers.
 pub const DURABLE: &[&str] = &["--appendonly", "yes", "--appendfsync", "always"];
+/// What the report calls one server with [`DURABLE`], where other peers have replicas.
+pub(crate) const ALONE_AND_DURABLE: &str = "no replicas, synced";
 /// Options of a server that writes nothing to disk.
 pub const IN_MEMORY: &[&str] = &["--appendonly", "no"];
 
@@ -216,11 +218,13 @@ impl RedisClient {
 
     /// Sends all buffered commands and reads all answers. Fails if an answer is an error.
     pub fn complete(&mut self) -> Result<()> {
+        self.read_answers().map(drop)
+    }
+
+    /// Like [`Self::complete`], and returns the answers.
+    pub(crate) fn read_answers(&mut self) -> Result<Vec<RedisValue>> {
         self.flush()?;
-        while self.unanswered > 0 {
-            self.read_answer()?;
-        }
-        Ok(())
+        (0..self.unanswered).map(|_| self.read_answer()).collect()
     }
 
     fn read_bytes(&mut self, length: i64) -> Result<RedisValue> {

@@ -20,14 +20,14 @@ const TABLE_HEAD: &str =
     "| load | per second | p99 | beside | per second | p99 |\n|---|--:|--:|---|--:|--:|\n";
 
 const CHART_TITLE: &str = "Operations per second. Each pair of bars has its own scale, from zero.";
-const CHART_WIDTH: f64 = 780.0;
+const CHART_WIDTH: f64 = 820.0;
 const MARGIN: f64 = 16.0;
 const TITLE_HEIGHT: f64 = 44.0;
 const LINE_HEIGHT: f64 = 20.0;
 /// A label, two bars and a gap.
 const HEADLINE_HEIGHT: f64 = 3.4 * LINE_HEIGHT;
 /// The names of the systems stand to the left of this.
-const BAR_START: f64 = 200.0;
+const BAR_START: f64 = 250.0;
 const BAR_LENGTH_MAX: f64 = 480.0;
 const BAR_HEIGHT: f64 = 16.0;
 const FONT_SIZE: u32 = 13;

@@ -1,4 +1,5 @@
-//! C11three: the devices and loads of C11 on three store nodes and two gateways with their chats.
+//! C11three: the devices and the three higher loads of C11, on three store nodes and two gateways
+//! with their chats.
 //!
 //! Switchboard runs on this machine's disk, and on a [`SlowDisk`]. The peer is NATS with three synced
 //! replicas, which passes each message on once it is stored. It answers no sender, gets no

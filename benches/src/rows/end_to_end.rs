@@ -48,9 +48,9 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     Ok(entries)
 }
 
-/// The four loads, each with the name that it has in ids.
+/// All loads but the lightest, each with the name that it has in ids.
 pub(super) fn list_loads() -> impl Iterator<Item = (&'static str, MessageLoad)> {
-    LOADS.iter().map(|load| (load.ids[0], load.messages))
+    LOADS[1..].iter().map(|load| (load.ids[0], load.messages))
 }
 
 pub(super) fn create_plan(run: &BenchRun, load: MessageLoad) -> MessagePlan {

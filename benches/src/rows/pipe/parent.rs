@@ -2,9 +2,10 @@
 
 use std::io::{BufRead as _, BufReader, BufWriter, Write as _};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -36,8 +37,7 @@ pub(super) struct FastParent {
 pub(super) fn measure(store: &GatewayStore, plan: MessagePlan, each: usize) -> Result<Throughput> {
     let mut parent = FastParent::start(store)?;
     parent.connect(plan.devices)?;
-    let mut pids = store.pids();
-    pids.push(parent.child.id());
+    let pids = parent.list_pids(store);
     GatewayTraffic::measure(parent, plan, each, &pids)
 }
 
@@ -66,7 +66,25 @@ impl FastParent {
         Ok(anonymous_bytes(self.child.id())?.saturating_sub(before) as f64 / connections as f64)
     }
 
-    fn connect(&mut self, devices: usize) -> Result<()> {
+    /// The processes whose CPU time counts.
+    pub(super) fn list_pids(&self, store: &GatewayStore) -> Vec<u32> {
+        let mut pids = store.pids();
+        pids.push(self.child.id());
+        pids
+    }
+
+    /// Sends the buffered lines. Returns false if the child has written nothing by `deadline`.
+    pub(super) fn wait_for_output(&mut self, deadline: Instant) -> Result<bool> {
+        self.input.flush()?;
+        if !self.output.buffer().is_empty() {
+            return Ok(true);
+        }
+        let timeout = Timespec::try_from(deadline.saturating_duration_since(Instant::now()))?;
+        let mut output = [PollFd::new(self.output.get_ref(), PollFlags::IN)];
+        Ok(rustix::io::retry_on_intr(|| poll(&mut output, Some(&timeout)))? > 0)
+    }
+
+    pub(super) fn connect(&mut self, devices: usize) -> Result<()> {
         let now_ms = SystemTime::UNIX_EPOCH.elapsed()?.as_secs() * 1000;
         for group in Vec::from_iter(0..devices).chunks(LOGINS_IN_FLIGHT_MAX) {
             for &device in group {

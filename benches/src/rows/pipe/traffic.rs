@@ -44,6 +44,11 @@ pub(super) trait MeasuredGateway {
     fn receive(&mut self, arrived: &mut Vec<u64>) -> Result<()>;
 }
 
+/// The user who gets the message with this id.
+pub(super) fn recipient_of(id: u64, devices: usize) -> String {
+    user_of(mix(id) as usize % devices)
+}
+
 /// Each device sends again when one of its messages has arrived.
 pub(super) struct GatewayTraffic<G> {
     gateway: G,
@@ -74,8 +79,7 @@ impl<G: MeasuredGateway> GatewayTraffic<G> {
     fn send(&mut self, sender: usize) -> Result<()> {
         self.last_id += 1;
         self.in_flight.insert(self.last_id, (sender, Instant::now()));
-        let recipient = mix(self.last_id) as usize % self.plan.devices;
-        self.gateway.send(sender, self.last_id, user_of(recipient))
+        self.gateway.send(sender, self.last_id, recipient_of(self.last_id, self.plan.devices))
     }
 
     fn run_for(&mut self, duration: Duration, latencies: &mut Vec<Duration>) -> Result<()> {
