@@ -12,6 +12,7 @@ use switchboard_engine::{
 use switchboard_raft::{Group, NodeId};
 use switchboard_service::grpc::Patience;
 use switchboard_wire as wire;
+use tokio::task::yield_now;
 use tonic::Status;
 
 use super::{check_format, commit, find_replica};
@@ -166,6 +167,8 @@ impl NoticeAcks {
         for piece in receipts.chunks(group.shard().choose_ack_piece(commit_time)) {
             let status = commit(&self.replicas, group, ack_command(namespace, piece)).await?;
             errors::check_applied(status)?;
+            // A commit on a fast disk may never leave the event loop idle, which then reads no socket.
+            yield_now().await;
         }
         Ok(())
     }
