@@ -298,9 +298,16 @@ impl Shard {
 
     fn may_pace_entry(&self, entry: &Bytes) -> bool {
         let Ok(mut commands) = EntryReader::new(entry.clone()) else { return false };
-        let frees_fewer =
-            commands.len() * EXPIRED_VALUES_PER_PACED_COMMAND < EXPIRED_VALUES_PER_ENTRY;
-        frees_fewer && commands.all(|decoded| decoded.is_ok_and(|it| self.may_pace(&it.command)))
+        self.frees_fewer_if_paced(commands.len())
+            && commands.all(|decoded| decoded.is_ok_and(|it| self.may_pace(&it.command)))
+    }
+
+    /// Each command of a paced entry frees a whole batch, such as the thousand writes of a pipeline.
+    fn frees_fewer_if_paced(&self, commands: usize) -> bool {
+        let state = self.state.load();
+        let table = state.values.table.lock();
+        commands * table.estimate_sweep(EXPIRED_VALUES_PER_PACED_COMMAND)
+            < table.estimate_sweep(EXPIRED_VALUES_PER_ENTRY)
     }
 
     /// False if the command may add more than it frees: each write adds a value and a reply. Also false

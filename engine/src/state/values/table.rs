@@ -36,6 +36,9 @@ pub(crate) struct ValueTable {
     pub(super) large_scopes: LargeScopes,
     pub(super) flushes: FlushMarks,
     pub(super) notices: NoticeIndex,
+    /// How many records recent sweeps have freed beyond their `max`, to finish a batch. It is no part of
+    /// the replicated state.
+    sweep_excess: usize,
     /// The log time of the entry that is being applied.
     pub(super) now_ms: u64,
     /// How many expired values this table has freed. It is no part of the replicated state.
@@ -71,6 +74,7 @@ impl ValueTable {
             large_scopes: LargeScopes::default(),
             flushes: FlushMarks::default(),
             notices: NoticeIndex::default(),
+            sweep_excess: 0,
             now_ms: 0,
             expired: 0,
             dropped_notices: 0,
@@ -255,6 +259,7 @@ impl ValueTable {
             let id = self.expiries.find_earliest(read_ranks(&self.index, guard));
             let Some(id) = id else { return false };
             if removed >= max && rank != last {
+                self.sweep_excess = (removed - max).max(self.sweep_excess * 7 / 8);
                 return false;
             }
             self.remove_id(id, ValueChange::Expired, guard);
@@ -262,6 +267,11 @@ impl ValueTable {
             last = rank;
         }
         true
+    }
+
+    /// About how many records a call of [`Self::remove_expired`] frees of a backlog.
+    pub(crate) fn estimate_sweep(&self, max: usize) -> usize {
+        max + self.sweep_excess
     }
 
     pub(crate) fn next_expiry_ms(&self) -> Option<u64> {

@@ -143,6 +143,21 @@ fn a_checkpoint_that_writes_outrun_hurries_and_slows_them_down() {
 }
 
 #[test]
+fn the_estimate_of_a_sweep_rises_with_large_batches_and_falls_after_them() {
+    let state = ValueState::new(0, 0);
+    let table = &mut *state.table.lock();
+    for number in 0..400 {
+        let version = if number < 100 { 0 } else { number };
+        table.insert(record(&key(number), version, 1));
+    }
+    assert_eq!(table.estimate_sweep(8), 8);
+    table.remove_expired(1, 8);
+    assert_eq!(table.estimate_sweep(8), 100);
+    while !table.remove_expired(1, 8) {}
+    assert_eq!(table.estimate_sweep(8), 8);
+}
+
+#[test]
 fn scans_agree_with_a_sorted_map_during_and_after_a_replay() {
     let mut random = Random::new(2);
     let mut model = SortedRecords::new();
