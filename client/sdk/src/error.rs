@@ -99,6 +99,11 @@ pub(crate) fn from_status(status: &Status) -> Error {
         | Code::Unknown
         | Code::Internal
         | Code::Ok => Error::OutcomeUnknown { message },
+        Code::Unimplemented if reason(status).is_empty() => {
+            let advice = "if the node has an older release, upgrade all nodes, and then run \
+                          `switchboard cluster upgrade`";
+            Error::rejected(code_name(status.code()), format!("{message}: {advice}"))
+        }
         Code::InvalidArgument
         | Code::NotFound
         | Code::AlreadyExists
@@ -217,7 +222,16 @@ mod tests {
         let details = ErrorDetails::with_error_info("USER_LENGTH", "switchboard", metadata);
         let status = Status::with_error_details(Code::InvalidArgument, "no user", details);
         assert_eq!(from_status(&status), Error::rejected("USER_LENGTH", "no user"));
-        let plain = from_status(&Status::unimplemented("no such call"));
-        assert_eq!(plain, Error::rejected("UNIMPLEMENTED", "no such call"));
+        let plain = from_status(&Status::not_found("no such key"));
+        assert_eq!(plain, Error::rejected("NOT_FOUND", "no such key"));
+    }
+
+    #[test]
+    fn a_call_that_the_node_does_not_know_advises_an_upgrade() {
+        let error = from_status(&Status::unimplemented("no such call"));
+        let Error::Rejected { reason, message } = error else { panic!("{error:?}") };
+        assert_eq!(reason, "UNIMPLEMENTED");
+        assert!(message.starts_with("no such call: "), "{message}");
+        assert!(message.ends_with("run `switchboard cluster upgrade`"), "{message}");
     }
 }
