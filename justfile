@@ -25,7 +25,7 @@ doc:
     RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --quiet
 
 test:
-    cargo test --workspace
+    cargo test --workspace --config .cargo/quick-tests.toml
 
 # What CI checks first, as root on Debian 12. It installs its tools.
 ci:
