@@ -167,7 +167,7 @@ impl NoticeAcks {
         for piece in receipts.chunks(group.shard().choose_ack_piece(commit_time)) {
             let status = commit(&self.replicas, group, ack_command(namespace, piece)).await?;
             errors::check_applied(status)?;
-            // A commit on a fast disk may never leave the event loop idle, which then reads no socket.
+            // On a fast disk the event loop is never idle, so it would not read its sockets.
             yield_now().await;
         }
         Ok(())

@@ -16,7 +16,7 @@ use switchboard_engine::{
 use switchboard_raft::{Consistency, Group, NodeId};
 use switchboard_service::budget::{BudgetFull, BudgetShare, Charge, ClientAccount, ClientBudget};
 use switchboard_wire as wire;
-use tokio::{task::yield_now, time::timeout};
+use tokio::time::timeout;
 use tonic::Status;
 
 use super::find_replica;
@@ -38,8 +38,6 @@ const REPLICA_WAIT_MAX: Duration = Duration::from_millis(200);
 const NODE_WAIT_MAX: Duration = Duration::from_millis(500);
 /// How long a take that has notices waits for those of a further leader. Its leases run meanwhile.
 const FURTHER_LEADER_WAIT_MAX: Duration = Duration::from_secs(2);
-/// A take leases this many notices at a time, which takes about 0.2 ms.
-const LEASED_PIECE_NOTICES: usize = 64;
 
 const _: () = assert!(REPLICA_WAIT_MAX.as_millis() < NODE_WAIT_MAX.as_millis());
 
@@ -240,7 +238,8 @@ impl NoticeLeases {
                     while !taken.is_full()
                         && let Some(shard) = shards.next()
                     {
-                        self.lease_in_pieces(shard, &mut taken).await;
+                        let answer = self.lease_here(shard, &mut taken).await;
+                        taken.add(answer);
                     }
                 }
             }
@@ -279,28 +278,14 @@ impl NoticeLeases {
         Ok(response.ok_or_else(errors::wrong_answer)?.expired)
     }
 
-    /// The event loop reads its sockets between the pieces.
-    async fn lease_in_pieces(&self, shard: u32, taken: &mut TakenNotices) {
-        loop {
-            let answer = self.lease_piece(shard, taken).await;
-            let has_more = answer.as_ref().is_ok_and(|it| it.len() == LEASED_PIECE_NOTICES);
-            taken.add(answer);
-            if !has_more || taken.is_full() {
-                return;
-            }
-            yield_now().await;
-        }
-    }
-
-    async fn lease_piece(
+    async fn lease_here(
         &self,
         shard: u32,
         taken: &mut TakenNotices,
     ) -> Result<Vec<v1::ExpiredValue>, Status> {
         let rest = &taken.rest;
         let lease = Duration::from_millis(rest.lease_ms);
-        let max = LEASED_PIECE_NOTICES.min(rest.max as usize);
-        let options = TakeOptions::new().max(max).lease(lease);
+        let options = TakeOptions::new().max(rest.max as usize).lease(lease);
         let mut take =
             TakeRequest::new(&rest.namespace, options).map_err(errors::invalid_value_call)?;
         take.bytes_max = TAKE_BYTES_MAX.saturating_sub(rest.taken_bytes as usize);
