@@ -302,7 +302,7 @@ impl Shard {
             && commands.all(|decoded| decoded.is_ok_and(|it| self.may_pace(&it.command)))
     }
 
-    /// Each command of a paced entry frees a whole batch, such as the thousand writes of a pipeline.
+    /// False for large batches, such as those of a pipeline, because each paced command frees a whole one.
     fn frees_fewer_if_paced(&self, commands: usize) -> bool {
         let state = self.state.load();
         let table = state.values.table.lock();

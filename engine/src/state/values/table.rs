@@ -36,8 +36,8 @@ pub(crate) struct ValueTable {
     pub(super) large_scopes: LargeScopes,
     pub(super) flushes: FlushMarks,
     pub(super) notices: NoticeIndex,
-    /// How many records recent sweeps have freed beyond their `max`, to finish a batch. It is no part of
-    /// the replicated state.
+    /// How many records a sweep may free beyond its `max`, to finish a batch like the recent ones. It is
+    /// no part of the replicated state.
     sweep_excess: usize,
     /// The log time of the entry that is being applied.
     pub(super) now_ms: u64,
@@ -253,23 +253,25 @@ impl ValueTable {
     pub(super) fn remove_expired(&mut self, now_ms: u64, max: usize) -> bool {
         let mut removed = 0;
         let mut last = ExpiryRank::NONE;
+        let mut repeated: usize = 0;
         while self.next_expiry_ms().is_some_and(|at_ms| at_ms <= now_ms) {
             let rank = self.expiries.earliest();
             let guard = &EpochGuard::pin();
             let id = self.expiries.find_earliest(read_ranks(&self.index, guard));
             let Some(id) = id else { return false };
             if removed >= max && rank != last {
-                self.sweep_excess = (removed - max).max(self.sweep_excess * 7 / 8);
+                self.sweep_excess = repeated.max(self.sweep_excess * 7 / 8);
                 return false;
             }
             self.remove_id(id, ValueChange::Expired, guard);
             removed += 1;
+            repeated = if rank == last { repeated + 1 } else { 0 };
             last = rank;
         }
         true
     }
 
-    /// About how many records a call of [`Self::remove_expired`] frees of a backlog.
+    /// The most records that a call of [`Self::remove_expired`] frees, if batches keep their size.
     pub(crate) fn estimate_sweep(&self, max: usize) -> usize {
         max + self.sweep_excess
     }

@@ -151,8 +151,8 @@ fn the_estimate_of_a_sweep_rises_with_large_batches_and_falls_after_them() {
         table.insert(record(&key(number), version, 1));
     }
     assert_eq!(table.estimate_sweep(8), 8);
-    table.remove_expired(1, 8);
-    assert_eq!(table.estimate_sweep(8), 100);
+    table.remove_expired(1, 100);
+    assert_eq!(table.estimate_sweep(1), 100);
     while !table.remove_expired(1, 8) {}
     assert_eq!(table.estimate_sweep(8), 8);
 }
