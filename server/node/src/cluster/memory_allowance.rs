@@ -67,6 +67,7 @@ impl MemoryReports {
 
 struct DatedShares {
     shares: Arc<MemoryShares>,
+    measured_at: Option<Instant>,
     /// When a write needs new shares. `None` if they last until the next sample.
     expires_at: Option<Instant>,
 }
@@ -89,7 +90,7 @@ pub(crate) struct MemoryAllowance {
 impl Default for MemoryAllowance {
     fn default() -> Self {
         let shares = Arc::new(MemoryShares::undivided(VALUE_MEMORY_BYTES_MAX));
-        let current = Mutex::new(DatedShares { shares, expires_at: None });
+        let current = Mutex::new(DatedShares { shares, measured_at: None, expires_at: None });
         Self { reports: Mutex::default(), gauges: Mutex::default(), current }
     }
 }
@@ -107,6 +108,7 @@ impl MemoryAllowance {
 
     /// Makes new shares.
     pub(super) fn divide(&self, raft: &Node) -> Arc<MemoryShares> {
+        let measured_at = Some(Instant::now());
         let (shards, holdings) = raft.meta().shard().meta(|it| (it.shards(), list_holdings(it)));
         let reports = self.reports.lock();
         let own_limit = reports.own_limit();
@@ -139,8 +141,12 @@ impl MemoryAllowance {
             if shards > 1 { MEMORY_TIGHT_SHARE_AGE * shards } else { MEMORY_ONLY_SHARE_AGE };
         let expires_at = shares.is_tight.then(|| Instant::now() + age_max);
         let shares = Arc::new(shares);
-        *self.current.lock() = DatedShares { shares: shares.clone(), expires_at };
-        shares
+        let mut current = self.current.lock();
+        // Another thread may have measured later, and finished sooner.
+        if current.measured_at <= measured_at {
+            *current = DatedShares { shares, measured_at, expires_at };
+        }
+        current.shares.clone()
     }
 }
 
