@@ -3,10 +3,11 @@
 //! Switchboard gets the loads of `switchboard bench`: `claim` and `enqueue`, and the visits and
 //! logins of C23. Redis gets the [same work](redis_requests) with as many items in flight. Beside
 //! three nodes, it is a [primary with two replicas](redis_group). Users have no keys in either system.
+//! Redis does a little less: it stores no sender, and expires no message.
 //!
 //! Short trials find the number of connections with which Redis is fastest. Then the systems run in
 //! turns, each time on new servers, and the report shows medians. A run in which Redis stalls is
-//! repeated, so no median rests on a stall.
+//! repeated. Stalls of Switchboard stay in its medians.
 
 mod redis_group;
 mod redis_requests;
