@@ -10,8 +10,8 @@ use crate::limits::{
     MEMORY_RESERVE_BYTES, MEMORY_STATE_MIN_DIVISOR, URGENT_HOLES_DIVISOR,
 };
 
-/// A checkpoint may keep copies of users in this part of the memory. In a process that is almost full,
-/// the copies of all exports have the same bound.
+/// A checkpoint's copies of changed users may take the memory divided by this number. In a process that
+/// is almost full, the copies of all exports have the same bound.
 const COPIES_DIVISOR: u64 = 32;
 
 /// The memory of this process at one moment. Nodes and embedded stores draw the same conclusions.

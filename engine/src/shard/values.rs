@@ -302,7 +302,8 @@ impl Shard {
             && commands.all(|decoded| decoded.is_ok_and(|it| self.may_pace(&it.command)))
     }
 
-    /// False for large batches, such as those of a pipeline, because each paced command frees a whole one.
+    /// True if pacing makes the entry free fewer values. Each paced command frees at least one whole
+    /// batch, and a batch from a pipeline can be large.
     fn frees_fewer_if_paced(&self, commands: usize) -> bool {
         let state = self.state.load();
         let table = state.values.table.lock();

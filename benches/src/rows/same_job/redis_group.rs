@@ -22,7 +22,7 @@ const REPLICA_WAIT_MS_MAX: &str = "500";
 const READY_POLL_MS: &str = "50";
 const READY_POLLS_MAX: u32 = 400;
 
-/// Redis never rewrites its log, although Switchboard writes checkpoints.
+/// Turns off the rewrites of Redis's log. That favours Redis, because Switchboard writes checkpoints.
 const NO_REWRITES: [&str; 2] = ["--auto-aof-rewrite-percentage", "0"];
 const QUICK_START_AND_STOP: [&str; 4] =
     ["--repl-diskless-sync-delay", "0", "--shutdown-timeout", "0"];

@@ -120,7 +120,7 @@ impl StoreJob {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RequestStep {
-    /// The request is an item of the batch's script.
+    /// The request has no command of its own: one Lua script handles its whole batch.
     InScript,
     Count,
     Read,

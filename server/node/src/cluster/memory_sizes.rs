@@ -1,7 +1,7 @@
 //! `memory.json`: the memory of the other members, as last heard (`docs/file-format.md#members`).
 //!
-//! A node that is down has to fit its replicas later, even if all others restart meanwhile. The file is
-//! only a hint, so no error in reading or writing it stops the node.
+//! A node that is down needs room for its replicas when it returns. So the others remember its size,
+//! also across their own restarts. The file is only a hint, so an error with it never stops the node.
 
 use std::{collections::BTreeMap, io, time::Duration};
 

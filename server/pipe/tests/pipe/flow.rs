@@ -127,7 +127,7 @@ fn a_device_whose_send_a_full_store_refuses_reads_its_backlog_before_its_connect
     assert!((0..ROUNDS_MAX).any(|_| read_backlog_after_refusal()), "the backlog never comes");
 }
 
-/// Returns false if the connection has ended after a pause, which a busy machine can cause.
+/// Returns false if the machine was so slow that the child stopped waiting for an acknowledgement.
 fn read_backlog_after_refusal() -> bool {
     /// The child waits this long for an acknowledgement.
     const DRAIN_PAUSE_MAX: Duration = Duration::from_secs(1);

@@ -65,7 +65,7 @@ pub(crate) struct SnapshotCopies {
     /// The copies in each bucket; `None` once the snapshot has visited the bucket. Lock order: the
     /// bucket's lock in `UserMap` first, then this one.
     buckets: Box<[Mutex<Option<UserCopies>>]>,
-    /// The memory of `buckets`. A bucket's part changes under its lock.
+    /// The memory of all copies in `buckets`. It is changed under the lock of the bucket concerned.
     bytes: AtomicU64,
     /// Writers wait while `bytes` is above this.
     bytes_max: AtomicU64,
