@@ -24,8 +24,9 @@ lint:
 doc:
     RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --quiet
 
-test:
-    cargo test --workspace --config .cargo/quick-tests.toml
+# The README's test command: just test, just test failover::.
+test *args:
+    cargo test --workspace --config .cargo/quick-tests.toml {{args}}
 
 # What CI checks first, as root on Debian 12. It installs its tools.
 ci:

@@ -12,6 +12,8 @@ conda_tools=$PWD/target/ci-tools/$(basename "$0")
 PATH=$conda_tools/bin:$PATH
 # The test command that the README documents.
 test_command=$(sed -n '/<!-- test command -->/,/```$/p' README.md | grep '^cargo ')
+# The tests of our tools, which that command leaves out.
+tool_test_command="$test_command --test simulation_itself --test faults"
 # Cargo's options for all code of the workspace, with the optional parts.
 # shellcheck disable=SC2034 # The scripts use it.
 whole_workspace=(--quiet --workspace --features "switchboard-criterion/peers,switchboard-fuzz/libfuzzer")
@@ -66,7 +68,8 @@ campaign_python_packages="grpcio grpcio-reflection pyjwt==2.16.0"
 prepare() {
   beside "tools" install_tools "$campaign_packages $1" "$campaign_python_packages $2" "$3"
   step "build of the tests"
-  with_huge_pages bash -c "$test_command --no-run --quiet"
+  bash -c "$test_command --no-run --quiet"
+  bash -c "$tool_test_command --no-run --quiet"
   finish "tools"
 }
 

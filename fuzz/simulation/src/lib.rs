@@ -10,7 +10,7 @@
 //! Violations go to the journal of the fault campaign, whose checkers the long stories run.
 //!
 //! To add a story or a fault, write its function, and add a row to the table in `stories.rs` or
-//! `faults.rs`. Prove a story with a planted bug in `tests/simulation.rs`.
+//! `faults.rs`. Prove a story with a planted bug in `tests/simulation_itself.rs`.
 //!
 //! A run stays repeatable only while the product reads clocks and random numbers through libc, and
 //! a node reads its files through `Files`.

@@ -117,9 +117,11 @@ fn is_plain(size: usize, align: usize) -> bool {
     align <= PLAIN_ALIGN_MAX && align <= size
 }
 
+// A debug build optimizes this crate but not the binary, so there the methods are not inlined.
+//
 // SAFETY: each call returns null, or a block with the size and the alignment that were asked for.
 unsafe impl GlobalAlloc for Allocator {
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let size = layout.size();
         let align = layout.align();
@@ -139,7 +141,7 @@ unsafe impl GlobalAlloc for Allocator {
         .cast()
     }
 
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline)]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         let size = layout.size();
         let align = layout.align();
@@ -154,7 +156,7 @@ unsafe impl GlobalAlloc for Allocator {
         .cast()
     }
 
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline)]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         // SAFETY: the caller has the block from this allocator, with this alignment.
         unsafe {
@@ -165,7 +167,7 @@ unsafe impl GlobalAlloc for Allocator {
         }
     }
 
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline)]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         // SAFETY: the caller has the block from this allocator, for this size.
         unsafe {

@@ -66,6 +66,11 @@ fn set(key: impl std::fmt::Display) -> String {
     format!("SET {key} {}", "x".repeat(VALUE_BYTES))
 }
 
+/// Ten neighbours have one hash tag, so they share a commit in a pipeline.
+fn key(number: usize) -> String {
+    format!("{{{}}}{number}", number / 10)
+}
+
 /// Sets the keys from 0 to `count`. Returns how many were stored; the others have got `OOM`.
 async fn fill(client: &mut RespClient, count: usize) -> usize {
     let mut stored = 0;
@@ -76,7 +81,7 @@ async fn fill(client: &mut RespClient, count: usize) -> usize {
 }
 
 async fn set_hundred(client: &mut RespClient, first: usize) -> usize {
-    let replies = client.pipeline((first..first + 100).map(set)).await;
+    let replies = client.pipeline((first..first + 100).map(key).map(set)).await;
     assert!(replies.iter().all(|it| it == "OK" || it.starts_with("-OOM")), "{replies:?}");
     replies.iter().filter(|it| *it == "OK").count()
 }
@@ -122,7 +127,7 @@ async fn a_small_container_refuses_writes_and_a_smaller_one_still_opens_the_data
     container.resize(5);
     let store = container.start(config).await;
     let mut client = RespClient::connect(&store).await;
-    client.expect(&format!("DBSIZE => {stored}\n{} => OK\nSET new x => -OOM", set(0))).await;
+    client.expect(&format!("DBSIZE => {stored}\n{} => OK\nSET new x => -OOM", set(key(0)))).await;
     container.resize(20);
     wait_for_limit(&store, |bytes| bytes > SMALL_LIMIT).await;
     client.expect("SET new x => OK").await;
@@ -200,8 +205,9 @@ async fn resident_memory_warns_while_a_split_fits_and_then_stops_values_from_gro
     wait_for_alarm(&store, "split_memory", "shard split").await;
     container.set_resident_kib(9_500);
     wait_for_alarm(&store, "memory", "its data cannot grow").await;
-    wait_until("a refusal", async || client.call("APPEND 1 x").await.starts_with("-OOM")).await;
-    client.expect(&format!("{} => OK\nDEL 2 => 1\nSET new x => -OOM", set(0))).await;
+    let append = format!("APPEND {} x", key(1));
+    wait_until("a refusal", async || client.call(&append).await.starts_with("-OOM")).await;
+    client.expect(&format!("{} => OK\nDEL {} => 1\nSET new x => -OOM", set(key(0)), key(2))).await;
     container.set_resident_kib(4_000);
     wait_until("room again", async || client.call("SET new x").await == "OK").await;
     store.server.shutdown().await;

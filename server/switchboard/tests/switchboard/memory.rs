@@ -69,12 +69,15 @@ fn peak_of_restart(store: &mut TestProcess, index: u64) -> u64 {
     let mut peak = 0;
     loop {
         let has_caught_up = read_metric(store, "applied_index") >= index;
-        peak = peak.max(resident_bytes(store));
+        // The metrics keep the node busy, so its memory is read more often.
+        for _ in 0..10 {
+            peak = peak.max(resident_bytes(store));
+            std::thread::sleep(Duration::from_millis(10));
+        }
         if has_caught_up {
             return peak;
         }
         assert!(Instant::now() < deadline, "the node does not catch up");
-        std::thread::sleep(Duration::from_millis(10));
     }
 }
 
