@@ -8,7 +8,7 @@ use std::process::Output;
 
 use program::{PROGRAM, assert_passes, simulate, text};
 
-/// Tries up to 20 seeds. A `--seed` among the arguments only saves time: it found the bug once.
+/// Tries up to 20 seeds. To save time, `arguments` can name a first seed that has found the bug before.
 #[track_caller]
 fn assert_found(bug: &str, arguments: &str, violation: &str) -> Output {
     let output = simulate(&format!("--seeds=20 --fail-fast {arguments}"), Some(bug));

@@ -117,7 +117,7 @@ fn is_plain(size: usize, align: usize) -> bool {
     align <= PLAIN_ALIGN_MAX && align <= size
 }
 
-// A debug build optimizes this crate but not the binary, so there the methods are not inlined.
+// A debug build optimizes this crate, but not the binary. Inlined methods would then be unoptimized.
 //
 // SAFETY: each call returns null, or a block with the size and the alignment that were asked for.
 unsafe impl GlobalAlloc for Allocator {

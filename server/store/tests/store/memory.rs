@@ -66,7 +66,7 @@ fn set(key: impl std::fmt::Display) -> String {
     format!("SET {key} {}", "x".repeat(VALUE_BYTES))
 }
 
-/// Ten neighbours have one hash tag, so they share a commit in a pipeline.
+/// Ten consecutive keys have the same hash tag, so a pipeline writes them in one commit.
 fn key(number: usize) -> String {
     format!("{{{}}}{number}", number / 10)
 }

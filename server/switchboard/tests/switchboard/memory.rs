@@ -69,7 +69,7 @@ fn peak_of_restart(store: &mut TestProcess, index: u64) -> u64 {
     let mut peak = 0;
     loop {
         let has_caught_up = read_metric(store, "applied_index") >= index;
-        // The metrics keep the node busy, so its memory is read more often.
+        // A request for the metrics costs the node much CPU time. So ten samples of memory follow each.
         for _ in 0..10 {
             peak = peak.max(resident_bytes(store));
             std::thread::sleep(Duration::from_millis(10));
